@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::error::{Error, Result};
 use crate::i18n::t;
+use crate::s3::sign::Signer;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The object store's limit on the duration of one PUT.
@@ -121,6 +122,7 @@ impl Service {
             headers: Vec::new(),
             json: None,
             body: None,
+            is_transfer: self == Service::Swift,
         }
     }
 
@@ -159,6 +161,7 @@ pub struct Call {
     headers: Vec<(Cow<'static, str>, String)>,
     pub json: Option<Value>,
     body: Option<reqwest::Body>,
+    is_transfer: bool,
 }
 
 impl Call {
@@ -189,6 +192,11 @@ impl Call {
         self
     }
 
+    /// Allows the time that a large download takes.
+    pub fn transfer(self) -> Call {
+        Call { is_transfer: true, ..self }
+    }
+
     /// Forwards a request body without buffering it.
     pub fn stream(mut self, body: axum::body::Body) -> Call {
         self.body = Some(reqwest::Body::wrap_stream(body.into_data_stream()));
@@ -197,11 +205,20 @@ impl Call {
 
     /// Sends the request and returns the response, whatever its status.
     pub async fn send(self, client: &reqwest::Client, endpoint: &str) -> Result<reqwest::Response> {
+        self.send_signed(client, endpoint, None).await
+    }
+
+    pub async fn send_signed(
+        self,
+        client: &reqwest::Client,
+        endpoint: &str,
+        signer: Option<Signer<'_>>,
+    ) -> Result<reqwest::Response> {
         // The URL parser would resolve these segments, and the request would reach another resource.
         if self.path.split('/').skip(1).any(|segment| matches!(segment, "" | "." | "..")) {
             return Err(Error::not_found());
         }
-        let is_transfer = self.body.is_some() || self.service == Service::Swift;
+        let is_transfer = self.body.is_some() || self.is_transfer;
         let mut request = client.request(self.method, format!("{endpoint}{}", self.path)).query(&self.query);
         request = request.timeout(if is_transfer { TRANSFER_TIMEOUT } else { CALL_TIMEOUT });
         let version = self.microversion.map(|version| ("openstack-api-version".into(), version.to_owned()));
@@ -220,9 +237,13 @@ impl Call {
         if let Some(body) = self.body {
             request = request.body(body);
         }
-        request.send().await.map_err(|error| {
+        let mut request = request.build().map_err(|_| Error::bad_characters())?;
+        if let Some(signer) = signer {
+            signer.sign(&mut request)?;
+        }
+        client.execute(request).await.map_err(|error| {
             if error.is_builder() {
-                return Error::invalid(t("The input contains characters that are not allowed."));
+                return Error::bad_characters();
             }
             tracing::warn!(service = ?self.service, error = %error.without_url(), "API request failed");
             Error::new(

@@ -12,7 +12,9 @@ use serde::de::DeserializeOwned;
 use crate::api::{self, Call, Id, Service};
 use crate::error::{Error, Result};
 use crate::i18n::t;
+use crate::s3::sign::KeyPair;
 use crate::server::App;
+use crate::session::key::{Claims, KeyLogin, Renewal};
 use crate::session::{Login, Session, cookie, cookies, only};
 use crate::ui::{Page, viewer};
 
@@ -57,6 +59,16 @@ impl Context {
         self.session.is_admin || owner == Some(self.project())
     }
 
+    /// Set if the user has logged in with an S3 key. The pages then use only the S3 API.
+    pub fn key(&self) -> Option<&KeyLogin> {
+        self.session.key.as_ref()
+    }
+
+    /// Whether to offer the account's keys and audit trail. The store makes the real decision.
+    pub fn may_manage(&self) -> bool {
+        self.key().map_or(self.session.may_write, |key| key.holder.is_owner)
+    }
+
     pub fn has(&self, service: Service) -> bool {
         self.session.endpoints.contains_key(&service)
     }
@@ -65,10 +77,24 @@ impl Context {
         self.session.endpoints.get(&service).map_or("", |endpoint| &endpoint.public)
     }
 
-    /// Makes a call with the user's token. An error status becomes an error.
-    pub async fn send(&self, call: Call) -> Result<reqwest::Response> {
+    fn internal_url(&self, service: Service) -> Result<&str> {
         let missing = || Error::new(StatusCode::NOT_FOUND, t("This service is not running."));
-        let endpoint = self.session.endpoints.get(&call.service).ok_or_else(missing)?;
+        Ok(&self.session.endpoints.get(&service).ok_or_else(missing)?.internal)
+    }
+
+    /// Makes a call with a signature for `service`, which is `s3`, `iam` or `sts`.
+    pub async fn send_signed(&self, call: Call, pair: &KeyPair, service: &str) -> Result<reqwest::Response> {
+        let endpoint = self.internal_url(call.service)?;
+        let signer = pair.signer(&self.app.upstream.s3_region, service)?;
+        api::successful(call.send_signed(&self.app.client, endpoint, Some(signer)).await?).await
+    }
+
+    /// Makes a call with the user's token or key. An error status becomes an error.
+    pub async fn send(&self, call: Call) -> Result<reqwest::Response> {
+        if let Some(key) = self.key() {
+            return Box::pin(self.send_signed(call, &key.pair, "s3")).await;
+        }
+        let endpoint = self.internal_url(call.service)?;
         // A long operation can outlast the token that it started with.
         let session = self.login.session(&self.app, self.project()).await?;
         let token = session.token.expose();
@@ -76,7 +102,7 @@ impl Context {
             Service::S3 => call.header("authorization", format!("Bearer {token}")),
             _ => call.header("x-auth-token", token),
         };
-        api::successful(call.send(&self.app.client, &endpoint.internal).await?).await
+        api::successful(call.send(&self.app.client, endpoint).await?).await
     }
 
     /// The headers of a path as a client without credentials gets them, if it may read it.
@@ -108,6 +134,39 @@ pub fn to_login(next: &str, has_expired: bool) -> Response {
     Redirect::to(&api::url("/login", &query)).into_response()
 }
 
+/// Whether a request keeps its login alive.
+fn is_activity(parts: &Parts) -> bool {
+    // Another site's images and links carry the cookie too.
+    let is_foreign = matches!(api::header(&parts.headers, "sec-fetch-site"), "same-site" | "cross-site");
+    !parts.headers.contains_key(POLL_HEADER) && !is_foreign
+}
+
+/// The login that the cookies name, and any reason to refuse its request. Fails with 401 if there is none.
+async fn find_login(app: &App, parts: &Parts, cookies: &[&str]) -> Result<(Arc<Login>, Option<Error>)> {
+    // A value that names no session does not count, or any page of this host could block a logout.
+    let Some(logins) = &app.node.key_logins else {
+        let login = only(cookies.iter().filter_map(|id| app.sessions.get(id)));
+        return Ok((login.ok_or_else(Error::expired)?, None));
+    };
+    let claims = only(cookies.iter().filter_map(|cookie| Claims::decrypt(logins, cookie)));
+    let claims = claims.ok_or_else(Error::expired)?;
+    let (key, outage) = claims.resume(app, logins).await?;
+
+    // The response to a long upload could replace a newer cookie.
+    let is_short = parts.method == Method::GET || parts.uri.path() == "/renew";
+    if let Some(renewal) = parts.extensions.get::<Renewal>()
+        && is_short
+        && is_activity(parts)
+        && outage.is_none()
+        && key.is_due_for_renewal()
+    {
+        let _ = renewal.0.set(key.cookie(app)?);
+    }
+    // Administrators need the health page most during an outage.
+    let refusal = outage.filter(|_| !matches!(parts.uri.path(), "/health" | "/logout"));
+    Ok((Arc::new(Login::new(Secret::new(""), key.into_session(app), claims.binding)), refusal))
+}
+
 impl FromRequestParts<Arc<App>> for Context {
     type Rejection = Response;
 
@@ -125,16 +184,16 @@ impl FromRequestParts<Arc<App>> for Context {
             let next = named.as_ref().map_or(path.to_owned(), |project| format!("/p/{project}{path}"));
             if is_page { to_login(&next, !ids.is_empty()) } else { Error::expired().into_response() }
         };
-        // A value that names no session does not count, or any page of this host could block a logout.
-        let login = only(ids.iter().filter_map(|id| app.sessions.get(id))).ok_or_else(logged_out)?;
+        let (login, outage) = find_login(app, parts, &ids).await.map_err(|error| match error.status {
+            StatusCode::UNAUTHORIZED => logged_out(),
+            _ => error.into_response(),
+        })?;
         let project = named.clone().unwrap_or_else(|| login.default_project());
         if !is_read && Secret::new(api::header(&parts.headers, CSRF_HEADER)) != login.csrf(&project) {
             let message = t("This page belongs to an earlier login or another project. Reload it.");
             return Err(Error::new(StatusCode::FORBIDDEN, message).into_response());
         }
-        // Another site's images and links carry the cookie too.
-        let is_foreign = matches!(api::header(&parts.headers, "sec-fetch-site"), "same-site" | "cross-site");
-        if !parts.headers.contains_key(POLL_HEADER) && !is_foreign {
+        if is_activity(parts) {
             login.touch(app).await;
         }
         let (session, refusal) = match login.session(app, &project).await {
@@ -142,7 +201,7 @@ impl FromRequestParts<Arc<App>> for Context {
             Err(error) if error.status == StatusCode::FORBIDDEN => {
                 (login.session(app, &login.default_project()).await, Some(error))
             }
-            session => (session, None),
+            session => (session, outage),
         };
         let session = session.map_err(|error| match error.status {
             // The tabs of other projects stay logged in.

@@ -35,6 +35,10 @@ impl Error {
         Error::new(StatusCode::BAD_REQUEST, message)
     }
 
+    pub fn bad_characters() -> Error {
+        Error::invalid(t("The input contains characters that are not allowed."))
+    }
+
     pub fn not_found() -> Error {
         Error::new(StatusCode::NOT_FOUND, t("This page does not exist."))
     }
@@ -106,6 +110,14 @@ pub fn without_exception(message: &str) -> &str {
 pub fn optional<T>(result: Result<T>) -> Result<Option<T>> {
     match result {
         Err(error) if error.status == StatusCode::NOT_FOUND => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Turns 403 into `None`.
+pub fn if_allowed<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(error) if error.status == StatusCode::FORBIDDEN => Ok(None),
         other => other.map(Some),
     }
 }

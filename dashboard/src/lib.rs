@@ -1,6 +1,7 @@
 //! The web dashboard, a client of the public APIs.
 //!
 //! It has no database and no credentials of its own: every call carries the token of the user who is logged in.
+//! Without a Keystone, users log in with an S3 key, which signs every call (`session::key`).
 //! A request passes through these modules:
 //!
 //! - `server` routes it, refuses cross-origin writes and adds the security headers.
@@ -14,6 +15,7 @@ mod assets;
 mod context;
 mod error;
 mod i18n;
+mod key_logins;
 mod names;
 mod navigation;
 mod node;
@@ -26,6 +28,7 @@ mod settings;
 pub mod status;
 mod ui;
 
+pub use key_logins::{KeyBackend, KeyHolder, KeyLogins};
 pub use node::Node;
 pub use server::{Upstream, https_router, node_router, router};
 pub use session::{SsoProvider, SsoSettings};

@@ -14,11 +14,16 @@ pub struct Section {
 
 /// The sections that the user can use. Services that are not running are left out.
 pub fn sections(cx: &Context) -> Vec<Section> {
+    let path = if cx.key().is_some() && &*cx.path == "/" { "/buckets" } else { &*cx.path };
     let page = |service, label: Text, slug: &str, icon| {
-        let is_current = cx.path.split('/').nth(1) == Some(slug);
+        let is_current = path.split('/').nth(1) == Some(slug);
         cx.has(service).then(|| Link::new(label, format!("/{slug}")).icon(icon).current(is_current))
     };
     let of = |kind: &Kind| page(kind.service, kind.title, kind.slug, kind.icon);
+    let of_store = |kind: &Kind| match cx.key() {
+        Some(_) => page(Service::S3, kind.title, kind.slug, kind.icon),
+        None => of(kind),
+    };
     let section =
         |title, links: Vec<Option<Link>>| Section { title, links: links.into_iter().flatten().collect() };
     let mut sections = vec![
@@ -30,7 +35,7 @@ pub fn sections(cx: &Context) -> Vec<Section> {
         section(
             Some(t("Storage")),
             vec![
-                of(&buckets::BUCKETS),
+                of_store(&buckets::BUCKETS),
                 of(&volumes::VOLUMES),
                 of(&backups::SNAPSHOTS),
                 of(&backups::BACKUPS),
@@ -49,9 +54,9 @@ pub fn sections(cx: &Context) -> Vec<Section> {
         section(
             Some(t("Access")),
             vec![
-                of(&access::S3_KEYS),
+                of_store(&access::S3_KEYS).filter(|_| cx.key().is_none() || cx.may_manage()),
                 of(&access::CREDENTIALS),
-                page(Service::S3, t("Audit trail"), "audit", "file").filter(|_| cx.session.may_write),
+                page(Service::S3, t("Audit trail"), "audit", "file").filter(|_| cx.may_manage()),
                 page(Service::Identity, t("Account"), "account", "user"),
             ],
         ),

@@ -24,6 +24,8 @@ pub struct Node {
     pub renew_token: Option<Renew>,
     /// The OpenID providers that the login page offers.
     pub sso: Vec<crate::SsoProvider>,
+    /// With it, users log in with S3 keys and get only the object store's pages. `Upstream::identity` is then not read.
+    pub key_logins: Option<std::sync::Arc<crate::KeyLogins>>,
 }
 
 impl Node {

@@ -8,7 +8,7 @@ use crate::api::{self, Call, Id, Named, Service};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::{Text, t};
-use crate::pages::KINDS;
+use crate::pages::{KINDS, buckets, declared};
 use crate::ui::{
     Badge, Button, Cell, Choice, Code, Facts, Form, Html, Link, PAGE_SIZE, Page, Pager, Row, Table,
 };
@@ -249,6 +249,10 @@ impl Kind {
         cx: &Context,
         filters: &[(&'static str, &str)],
     ) -> Result<Vec<T>> {
+        if cx.key().is_some() && self.slug == buckets::BUCKETS.slug {
+            let listed = buckets::by_key::list(cx, "").await?.unwrap_or_default();
+            return listed.into_iter().map(api::parse).collect();
+        }
         if !cx.has(self.service) {
             return Ok(Vec::new());
         }
@@ -320,6 +324,10 @@ impl Kind {
             table.rows.push(Row::new(view.name, cells).menu(menu));
         }
         resolve(cx, table.cells()).await;
+        if self.slug == buckets::BUCKETS.slug {
+            let names = declared::Declared::get(cx).await.buckets;
+            declared::mark(&mut table, |name| names.contains_key(name));
+        }
         table
     }
 }
@@ -353,7 +361,12 @@ fn kind(cx: &Context) -> Result<&'static Kind> {
     let exists = |kind: &&Kind| {
         kind.slug == cx.param("kind") && !(kind.icon.is_empty() && cx.param("action").is_empty())
     };
-    KINDS.iter().copied().find(exists).ok_or_else(Error::not_found)
+    KINDS
+        .iter()
+        .copied()
+        .find(exists)
+        .filter(|kind| crate::pages::has_form(cx, kind))
+        .ok_or_else(Error::not_found)
 }
 
 pub async fn list_page(cx: Context) -> Result<Page> {

@@ -19,11 +19,12 @@ use crate::error::{Error, Result};
 use crate::i18n::{LANGUAGE, Language, t};
 use crate::node::{CONSOLE, Node};
 use crate::pages::{
-    access, archive, audit, batch, health, images, launch, login, multipart, objects, overview, rewind,
-    search, servers, topology, transfer,
+    access, archive, audit, batch, buckets, declared, health, images, launch, login, multipart, objects,
+    overview, rewind, search, servers, topology, transfer,
 };
 use crate::resource::{self, Handler, handler};
 use crate::session::Sessions;
+use crate::session::key::Renewal;
 use crate::ui::viewer::VIEWER;
 use crate::ui::{Done, Html, Page, scoped};
 use crate::{Settings, assets, names};
@@ -107,8 +108,9 @@ pub fn node_router(settings: Settings, upstream: Upstream, node: Node) -> Result
     let public_origin = settings.public_origin();
     let is_https = has_tls || public_origin.as_ref().is_some_and(|origin| origin.starts_with("https:"));
     // The port keeps the sessions of two dashboards on one host apart.
-    let cookie_name =
-        format!("{}kodiak_session_{}", if is_https { "__Host-" } else { "" }, settings.listen.port());
+    let port = settings.listen.port().to_string();
+    let suffix = node.key_logins.as_ref().map_or(&port, |logins| &logins.cookie_suffix);
+    let cookie_name = format!("{}kodiak_session_{suffix}", if is_https { "__Host-" } else { "" });
     let body_limit = DefaultBodyLimit::max(settings.server.max_body);
 
     let app = Arc::new(App {
@@ -126,9 +128,9 @@ pub fn node_router(settings: Settings, upstream: Upstream, node: Node) -> Result
         .route("/assets/{version}/{name}", get(assets::serve))
         .route("/login", post(login::submit).route_layer(audited.clone()).get(login::show))
         .route("/login/sso/{id}", get(login::sso::finish).route_layer(audited).post(login::sso::start))
-        .merge(project_routes())
-        .nest("/p/{in_project}/", project_routes())
-        .nest("/p/{in_project}", Router::new().route("/", page(handler!(overview::page))))
+        .merge(project_routes(&app))
+        .nest("/p/{in_project}/", project_routes(&app))
+        .nest("/p/{in_project}", Router::new().route("/", page(handler!(home))))
         .fallback(async || Error::not_found());
     let mut routes = routes.layer(body_limit).layer(middleware::from_fn_with_state(app.clone(), protect));
     // The console has its own headers, and its token is its only credential.
@@ -139,13 +141,14 @@ pub fn node_router(settings: Settings, upstream: Upstream, node: Node) -> Result
 }
 
 /// Routes that act in the project that the URL names, or else in the default one.
-fn project_routes() -> Router<Arc<App>> {
-    Router::new()
+fn project_routes(app: &App) -> Router<Arc<App>> {
+    let routes = if app.node.key_logins.is_some() { Router::new() } else { cloud_routes() };
+    routes
         .route("/logout", post(login::logout))
         .route("/renew", post(login::renew))
         .route("/search", get(search::results))
-        .route("/switch", post(login::switch_project))
-        .route("/", page(handler!(overview::page)))
+        .route("/", page(handler!(home)))
+        .route("/buckets", page(handler!(buckets::page)))
         .route("/buckets/{id}", page(handler!(objects::browse)))
         .route("/buckets/{id}/object", page(handler!(objects::show)))
         .route("/buckets/{id}/data", get(transfer::download).put(transfer::upload))
@@ -158,23 +161,35 @@ fn project_routes() -> Router<Arc<App>> {
             "/buckets/{id}/parts",
             put(multipart::upload_part).post(multipart::complete).delete(multipart::abort),
         )
+        .route("/s3-keys", page(handler!(access::keys_page)))
+        .route("/audit", page(handler!(audit::page)))
+        .route("/audit/export", get(audit::export))
+        .route("/health", page(handler!(health::page)))
+        .route("/forms/{kind}/{action}", get(open_form).post(submit_form).put(preview_command))
+}
+
+/// Routes that need a Keystone.
+fn cloud_routes() -> Router<Arc<App>> {
+    Router::new()
+        .route("/switch", post(login::switch_project))
         .route("/images/{id}/data", put(images::upload_data))
         .route("/servers/{id}/console", page(handler!(servers::console)))
         .route("/servers/import/ova", post(images::ova::preview).put(images::ova::upload))
         .route("/launches/{id}", get(launch::pending::page))
         .route("/topology", page(handler!(topology::page)))
-        .route("/s3-keys", page(handler!(access::keys_page)))
         .route("/account", page(handler!(access::page)))
         .route("/account/{file}", get(access::download))
-        .route("/audit", page(handler!(audit::page)))
-        .route("/audit/export", get(audit::export))
-        .route("/health", page(handler!(health::page)))
-        .route("/forms/{kind}/{action}", get(open_form).post(submit_form).put(preview_command))
         .route("/{kind}", page(handler!(resource::list_page)))
         .route("/{kind}/{id}", page(handler!(resource::detail_page)))
 }
 
-async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
+async fn home(cx: Context) -> Result<Page> {
+    if cx.key().is_some() { buckets::page(cx).await } else { overview::page(cx).await }
+}
+
+async fn protect(State(app): State<Arc<App>>, mut request: Request, next: Next) -> Response {
+    let renewal = Renewal::default();
+    request.extensions_mut().insert(renewal.clone());
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let is_https = request.extensions().get::<Client>().is_some_and(|client| client.secure);
     let is_allowed = is_read || app.is_same_origin(request.headers(), is_https);
@@ -203,6 +218,9 @@ async fn protect(State(app): State<Arc<App>>, request: Request, next: Next) -> R
     for (name, value) in HEADERS {
         response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
     }
+    if let Some(cookie) = renewal.0.get().and_then(|cookie| HeaderValue::from_str(cookie).ok()) {
+        response.headers_mut().entry(SET_COOKIE).or_insert(cookie);
+    }
     if is_https {
         secure_cookie(response.headers_mut());
     }
@@ -225,7 +243,7 @@ fn page(build: Handler<Page>) -> MethodRouter<Arc<App>> {
     get(move |cx: Context| async move {
         match build(cx.clone()).await {
             Ok(page) => page.respond(&cx),
-            Err(error) if error.status == StatusCode::UNAUTHORIZED => {
+            Err(error) if error.status == StatusCode::UNAUTHORIZED && cx.key().is_none() => {
                 cx.login.forget_sessions();
                 match cx.login.session(&cx.app, cx.project()).await {
                     Err(error) if error.status == StatusCode::UNAUTHORIZED => {
@@ -244,8 +262,9 @@ fn page(build: Handler<Page>) -> MethodRouter<Arc<App>> {
 }
 
 async fn open_form(cx: Context) -> Result<Html> {
-    let (form, name) = tokio::join!(resource::form(cx.clone()), names::unique(&cx));
-    Ok(Html::of(&form?.named(name)))
+    let (form, name, notice) =
+        tokio::join!(resource::form(cx.clone()), names::unique(&cx), declared::form_notice(&cx));
+    Ok(Html::of(&form?.named(name).notice(notice)))
 }
 
 /// The form is built again, so its fields and its target never come from the browser.

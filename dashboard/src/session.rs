@@ -1,6 +1,7 @@
 //! Sessions, kept in memory. The browser gets a random id and never sees a Keystone token.
 
 mod attempt;
+pub mod key;
 mod login;
 mod provider;
 mod scope;
@@ -37,6 +38,8 @@ pub struct Session {
     pub may_write: bool,
     pub region: String,
     pub endpoints: HashMap<Service, Endpoint>,
+    /// Takes the place of `token` in a login by S3 key.
+    pub key: Option<key::KeyLogin>,
 }
 
 pub struct Endpoint {
@@ -116,6 +119,7 @@ mod tests {
             is_admin: false,
             region: String::new(),
             endpoints: HashMap::new(),
+            key: None,
         };
         Arc::new(Login::new(random_secret(), session, String::new()))
     }

@@ -41,7 +41,9 @@ impl ClientListeners {
         let (swift, s3) = logins.transpose()?.unzip();
         let mut services = BTreeMap::new();
         // A volume worker's image listener is private.
-        for service in SERVICES.iter().filter(|_| settings.roles.has(Role::Api)) {
+        for service in
+            SERVICES.iter().filter(|_| settings.roles.has(Role::Api) || settings.has_key_dashboard())
+        {
             services
                 .extend(self.control_plane.url(service.name).map(|url| (service.name.into(), url.into())));
         }

@@ -1,5 +1,6 @@
 """A new user's first minutes. This is the part that `make test` runs."""
 
+from by_key import Client, limited_key, new_bucket, root_key, start
 from playwright.sync_api import expect
 
 
@@ -28,3 +29,13 @@ def test_the_printed_login_shows_the_printed_keys_buckets(start_cloud, open_brow
     for name in ui.page.locator(".sidebar a:not(.brand)").all_text_contents():
         ui.section(name)
         expect(ui.main.get_by_role("alert")).to_have_count(0)
+
+
+def test_a_store_without_identity_has_a_login_by_key(new_node):
+    node = start(new_node())
+    bucket = new_bucket(node, "hello")
+    Client(node).log_in(root_key(node)).ok("GET", "/health")
+
+    limited = Client(node).log_in(limited_key(node, bucket))
+    assert "hello" in limited.ok("GET", f"/buckets/{bucket}").text
+    assert limited.status("GET", "/health") == 403

@@ -2,6 +2,8 @@
 //!
 //! A selection can be too long for a URL. The script posts it first, and gets a ticket for the download and its progress.
 
+mod shared;
+
 use std::collections::{HashSet, VecDeque};
 use std::io::{self, Write};
 use std::sync::{Arc, Weak};
@@ -103,32 +105,42 @@ pub async fn prepare(cx: Context, Json(mut items): Json<Vec<Item>>) -> Result<Js
     }
     let (ticket, project) = (random_secret().expose().to_owned(), cx.project().clone());
     let (progress, cancelled) = (Mutex::new(progress), Notify::new());
+    let archive = Archive { ticket: ticket.clone(), project, bucket, prefix, items, progress, cancelled };
+    if let Some(key) = cx.key() {
+        shared::save(key, archive).await?;
+        return Ok(Json(ticket));
+    }
     let mut archives = cx.login.archives.0.lock();
-    archives.push_front(Arc::new(Archive {
-        ticket: ticket.clone(),
-        project,
-        bucket,
-        prefix,
-        items,
-        progress,
-        cancelled,
-    }));
+    archives.push_front(Arc::new(archive));
     archives.make_contiguous().sort_by_key(|archive| archive.progress.lock().has_ended);
     archives.truncate(MAX_TICKETS);
     Ok(Json(ticket))
 }
 
 pub async fn progress(cx: Context) -> Result<Response> {
+    if let Some(key) = cx.key() {
+        return Ok(Json(shared::progress(key, cx.param("ticket")).await?).into_response());
+    }
     Ok(Json(&*find(&cx)?.progress.lock()).into_response())
 }
 
 pub async fn cancel(cx: Context) -> Result<StatusCode> {
-    find(&cx)?.cancelled.notify_one();
+    match cx.key() {
+        Some(key) => shared::cancel(key, cx.param("ticket")).await?,
+        None => find(&cx)?.cancelled.notify_one(),
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
 pub async fn download(cx: Context) -> Result<Response> {
-    let archive = find(&cx)?;
+    let archive = match cx.key() {
+        Some(key) => {
+            let archive = shared::load(&cx, key).await?;
+            tokio::spawn(shared::follow(cx.clone(), archive.clone()));
+            archive
+        }
+        None => find(&cx)?,
+    };
     let path = if let [only] = &archive.items[..] { only.key() } else { &archive.prefix };
     let name = Some(path[parent(path).len()..].trim_end_matches('/')).filter(|it| !it.is_empty());
     let disposition =
@@ -241,7 +253,7 @@ async fn start_entry(
     prefix: &str,
     files: &mut HashSet<String>,
 ) -> Result<reqwest::Response> {
-    let response = cx.send(object.call(Method::GET)).await?;
+    let response = cx.send(object.call(cx, Method::GET)).await?;
     let modified =
         OffsetDateTime::parse(header(response.headers(), "last-modified"), &Rfc2822).ok().and_then(|at| {
             DateTime::from_date_and_time(

@@ -173,7 +173,7 @@ impl Operation {
         let object = entry.object(bucket);
         let destination = match self {
             Operation::Delete | Operation::DeleteVersions => {
-                return optional(cx.send(object.call(Method::DELETE)).await).map(drop);
+                return optional(cx.send(object.call(cx, Method::DELETE)).await).map(drop);
             }
             Operation::Undelete { .. } => return undelete(cx, bucket, &entry.name).await,
             Operation::Copy(destination) | Operation::Move(destination) => destination,

@@ -1,16 +1,20 @@
 //! Buckets, which the Swift API calls containers.
 
-use http::{HeaderMap, StatusCode};
+pub mod by_key;
+
+use by_key::open;
+use http::{Method, StatusCode};
 use serde::Deserialize;
 
 use super::access::connect_application;
 use super::batch_forms::{confirmation_field, delete_contents, start_emptying};
-use crate::api::{Id, Named, Service, header};
+use crate::api::{Call, Id, Named, Service, header};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::i18n::t;
-use crate::resource::{Kind, View, action, view};
-use crate::ui::{Cell, Done, Field, Form, Reveal, bytes, count, scoped};
+use crate::resource::{Kind, View, action, list_page_of, view};
+use crate::s3::{Target, with_body};
+use crate::ui::{Cell, Done, Field, Form, Page, Reveal, bytes, count, scoped};
 
 const READ_ACL: &str = "x-container-read";
 const ANYONE: &str = ".r:*";
@@ -32,22 +36,28 @@ pub static BUCKETS: Kind = Kind {
         action!(delete_contents, t("Empty")),
         action!(delete, t("Delete")),
     ],
-    nested: &[action!(connect_application, t("Connect an application"))],
+    nested: &[action!(connect_application, t("Connect an application")), action!(open, t("Open by name"))],
     ..Kind::BASE
 };
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Listed {
     name: String,
     count: u64,
     bytes: u64,
     last_modified: Option<String>,
+    /// S3 lists this in place of the totals.
+    created: Option<String>,
 }
 
 impl From<Listed> for View {
     fn from(bucket: Listed) -> View {
-        View::new(Named { id: Id(bucket.name.clone()), name: bucket.name })
-            .column(t("Objects"), count(bucket.count))
+        let view = View::new(Named { id: Id(bucket.name.clone()), name: bucket.name });
+        if bucket.created.is_some() {
+            return view.column(t("Created"), Cell::time(bucket.created));
+        }
+        view.column(t("Objects"), count(bucket.count))
             .column(t("Size"), bytes(bucket.bytes))
             .column(t("Modified"), Cell::time(bucket.last_modified))
     }
@@ -58,33 +68,56 @@ pub fn id(cx: &Context) -> Result<Id> {
     Some(cx.id()).filter(|id| !id.0.is_empty() && !id.0.contains('/')).ok_or_else(Error::not_found)
 }
 
-/// A bucket's settings and totals.
-pub struct Bucket(pub HeaderMap);
+pub async fn page(cx: Context) -> Result<Page> {
+    if cx.key().is_some() { by_key::page(&cx).await } else { list_page_of(&BUCKETS, cx).await }
+}
+
+/// A request for the bucket itself, in the API that the login uses.
+fn call(cx: &Context, method: Method, id: &Id) -> Call {
+    let service = if cx.key().is_some() { Service::S3 } else { Service::Swift };
+    service.call(method, format!("/{id}")).header("content-length", "0")
+}
+
+/// A bucket's settings. `None` means that the key may not read one.
+pub struct Bucket {
+    /// Swift's ACL.
+    read_acl: String,
+    /// By its ACL.
+    pub public: Option<bool>,
+    pub versioned: Option<bool>,
+    has_versions: bool,
+}
 
 impl Bucket {
     pub async fn get(cx: &Context, id: &Id) -> Result<Bucket> {
-        let response = cx.send(Service::Swift.head(format!("/{id}"))).await;
         let missing = |error: Error| {
             error.explain(StatusCode::NOT_FOUND, t("The bucket {} does not exist.").with(&id.0))
         };
-        Ok(Bucket(response.map_err(missing)?.headers().clone()))
-    }
-
-    pub fn read_acl(&self) -> &str {
-        header(&self.0, READ_ACL)
+        if cx.key().is_some() {
+            return Box::pin(by_key::get(cx, id)).await.map_err(missing);
+        }
+        let response = cx.send(Service::Swift.head(format!("/{id}"))).await.map_err(missing)?;
+        let headers = response.headers();
+        let read_acl = header(headers, READ_ACL);
+        Ok(Bucket {
+            read_acl: read_acl.to_owned(),
+            public: Some(read_acl.split(',').any(|entry| entry.trim() == ANYONE)),
+            versioned: Some(header(headers, VERSIONING).eq_ignore_ascii_case("true")),
+            has_versions: headers.contains_key(VERSIONING),
+        })
     }
 
     pub fn is_public(&self) -> bool {
-        self.read_acl().split(',').any(|entry| entry.trim() == ANYONE)
+        self.public == Some(true)
     }
 
     pub fn is_versioned(&self) -> bool {
-        header(&self.0, VERSIONING).eq_ignore_ascii_case("true")
+        self.versioned == Some(true)
     }
 
     /// Whether versioning is on or has been.
     pub fn has_versions(&self) -> bool {
-        self.0.contains_key(VERSIONING)
+        self.has_versions
     }
 }
 
@@ -115,7 +148,7 @@ async fn create(_: Context) -> Result<Form> {
         if !is_s3_name(&id.0) {
             return Err(Error::invalid(RULE));
         }
-        if cx.send(Service::Swift.put(format!("/{id}"))).await?.status() != StatusCode::CREATED {
+        if cx.send(call(&cx, Method::PUT, &id)).await?.status() == StatusCode::ACCEPTED {
             return Err(Error::new(StatusCode::CONFLICT, t("The bucket {} already exists.").with(&id.0)));
         }
         Ok(Done { redirect: Some(BUCKETS.href(&id)), ..Done::default() })
@@ -132,6 +165,9 @@ fn with_public(acl: &str, is_public: bool) -> String {
 async fn access(cx: Context) -> Result<Form> {
     let id = id(&cx)?;
     let bucket = Bucket::get(&cx, &id).await?;
+    if cx.key().is_some() {
+        return by_key::access(cx, &bucket).await;
+    }
     let public = Field::check("public", t("Anyone with a link can read the objects"), bucket.is_public());
     let form = Form::edit(t("Change access"), &id.0)
         .field(public.hint(t("Each object's page shows its public link.")))
@@ -144,7 +180,7 @@ async fn access(cx: Context) -> Result<Form> {
         let segments = segments_of(&id);
         let parts = optional(Bucket::get(&cx, &segments).await)?.map(|bucket| (segments, bucket));
         for (id, bucket) in parts.into_iter().chain([(id, bucket)]) {
-            let acl = with_public(bucket.read_acl(), input.is_checked("public"));
+            let acl = with_public(&bucket.read_acl, input.is_checked("public"));
             cx.send(Service::Swift.post(format!("/{id}")).header(READ_ACL, acl)).await?;
         }
         if by_policy && !input.is_checked("public") {
@@ -161,7 +197,16 @@ async fn versioning(cx: Context) -> Result<Form> {
     Ok(Form::edit(t("Versioning"), &id.0)
         .field(enabled.hint(t("Turning it off keeps the existing versions.")))
         .command("aws s3api put-bucket-versioning --bucket {id} --versioning-configuration Status={enabled?Enabled:Suspended}")
-        .request(move |input| Service::Swift.post(format!("/{id}")).header(VERSIONING, input.is_checked("enabled").to_string())))
+        .request(move |input| set_versioning(&cx, &id, input.is_checked("enabled"))))
+}
+
+fn set_versioning(cx: &Context, id: &Id, is_enabled: bool) -> Call {
+    if cx.key().is_none() {
+        return Service::Swift.post(format!("/{id}")).header(VERSIONING, is_enabled.to_string());
+    }
+    let status = if is_enabled { "Enabled" } else { "Suspended" };
+    let document = format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
+    with_body(Target::bucket(cx, id).call(Method::PUT).flag("versioning"), document)
 }
 
 async fn delete(cx: Context) -> Result<Form> {
@@ -177,7 +222,7 @@ async fn delete(cx: Context) -> Result<Form> {
             return Ok(done);
         }
         let not_empty = t("The bucket is not empty. Tick the box to delete its objects and versions too.");
-        let deleted = cx.send(Service::Swift.delete(format!("/{id}"))).await;
+        let deleted = cx.send(call(&cx, Method::DELETE, &id)).await;
         deleted.map_err(|error| error.explain(StatusCode::CONFLICT, not_empty))?;
         // This succeeds only for an empty container of parts. Any other stays in the list of buckets.
         let _ = cx.send(Service::Swift.delete(format!("/{}", segments_of(&id)))).await;

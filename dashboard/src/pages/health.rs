@@ -90,11 +90,12 @@ pub async fn page(cx: Context) -> Result<Page> {
         Html::of(&Chart::new(t("Requests a second"), &status.traffic, &RATE)),
         Html::of(&Chart::new(t("Latency (ms)"), &status.traffic, &LATENCY)),
     ];
-    Ok(page
+    let page = page
         .block(&Summary { lines, items: findings.into_iter().map(Item::from).collect() })
         .block(&disk_table(&disks))
-        .block(&Tiles(charts))
-        .block(&failure_table(&status)))
+        .block(&Tiles(charts));
+    // Without a database there is no job queue.
+    Ok(if cx.key().is_some() { page } else { page.block(&failure_table(&status)) })
 }
 
 fn verdict(health: &str) -> Badge {

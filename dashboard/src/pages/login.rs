@@ -20,7 +20,10 @@ use crate::assets::asset;
 use crate::context::{Context, theme};
 use crate::error::{Error, Result};
 use crate::i18n::{Language, Text, t};
+use crate::key_logins::KeyLogins;
+use crate::s3::sign::KeyPair;
 use crate::server::App;
+use crate::session::key::Claims;
 use crate::session::{Login, SUBJECT_TOKEN, SsoProvider, cookie, keystone, scope};
 use crate::ui::{Html, Notice, Tone, icon};
 
@@ -61,10 +64,17 @@ struct LoginPage<'a> {
     form: &'a Credentials,
     message: Option<Html>,
     providers: &'a [SsoProvider],
+    is_by_key: bool,
 }
 
 fn page(app: &App, headers: &HeaderMap, form: &Credentials, message: Option<Html>) -> Html {
-    Html::of(&LoginPage { theme: theme(headers), form, message, providers: &app.node.sso })
+    Html::of(&LoginPage {
+        theme: theme(headers),
+        form,
+        message,
+        providers: &app.node.sso,
+        is_by_key: app.node.key_logins.is_some(),
+    })
 }
 
 fn notice(text: Text) -> Html {
@@ -82,6 +92,12 @@ pub async fn submit(
     headers: HeaderMap,
     Form(mut form): Form<Credentials>,
 ) -> Response {
+    if let Some(logins) = &app.node.key_logins {
+        return match log_in_by_key(&app, logins, &form).await {
+            Ok(cookie) => ([(SET_COOKIE, cookie)], Redirect::to(local_path(&form.next))).into_response(),
+            Err(error) => (error.status, page(&app, &headers, &form, Some(Html::of(&error)))).into_response(),
+        };
+    }
     let (status, message) = match log_in(&app, &mut form, cookie(&headers, PROJECT_COOKIE)).await {
         Ok(Some(login)) => return admit(&app, login, &form.next),
         Ok(None) if form.receipt.is_empty() => (
@@ -92,6 +108,20 @@ pub async fn submit(
         Err(error) => (error.status, Some(Html::of(&error))),
     };
     (status, page(&app, &headers, &form, message)).into_response()
+}
+
+/// Returns the `Set-Cookie` value.
+async fn log_in_by_key(app: &App, logins: &Arc<KeyLogins>, form: &Credentials) -> Result<String> {
+    let pair = KeyPair { access: form.user.trim().to_owned(), secret: Secret::new(form.password.as_str()) };
+    let claims = Claims::new(pair, form.binding.chars().take(MAX_BINDING).collect());
+    let wrong = t("The access key or the secret key is wrong, or the key is no longer active.");
+    let key =
+        claims.verify(app, logins).await.map_err(|error| error.explain(StatusCode::UNAUTHORIZED, wrong))?;
+    kodiak_listener::audit::set_actor(&key.holder.account, &key.holder.name);
+    kodiak_listener::audit::amend(|entry| {
+        drop(entry.details.insert("access_key".into(), key.pair.access.clone()))
+    });
+    key.cookie(app)
 }
 
 fn admit(app: &App, login: Login, next: &str) -> Response {
@@ -190,6 +220,21 @@ pub async fn renew(_: Context) -> StatusCode {
 }
 
 pub async fn logout(cx: Context) -> Response {
+    let cookie = [(SET_COOKIE, cx.app.session_cookie(""))];
+    if let Some(key) = cx.key() {
+        if let Err(error) = key.claims.end(&key.logins).await {
+            let message = t(
+                "This browser is logged out, but the store could not record it. A copy of the cookie would still work.",
+            );
+            return (cookie, Error::new(error.status, message)).into_response();
+        }
+    } else {
+        revoke_tokens(&cx).await;
+    }
+    (cookie, StatusCode::NO_CONTENT).into_response()
+}
+
+async fn revoke_tokens(cx: &Context) {
     cx.app.sessions.remove(&cx.login);
     for token in cx.login.end() {
         let call = Service::Identity.delete("/auth/tokens").header("x-auth-token", token.expose());
@@ -198,7 +243,6 @@ pub async fn logout(cx: Context) -> Response {
             tracing::warn!(error = error.message, "failed to revoke a token at logout");
         }
     }
-    ([(SET_COOKIE, cx.app.session_cookie(""))], StatusCode::NO_CONTENT).into_response()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ mod bucket_settings;
 mod bucket_transfers;
 pub mod buckets;
 mod chart;
+pub mod declared;
 pub mod flavors;
 pub mod floating_ips;
 pub mod groups;
@@ -73,6 +74,15 @@ pub static KINDS: &[&Kind] = &[
     &users::USERS,
     &volumes::VOLUMES,
 ];
+
+/// A login by key has only the object store's forms.
+pub fn has_form(cx: &Context, kind: &Kind) -> bool {
+    match kind.slug {
+        "buckets" | "bucket-settings" | "objects" | "iam" => true,
+        "s3-keys" if cx.param("action") == "delete_limited" => true,
+        _ => cx.key().is_none(),
+    }
+}
 
 /// Whether the services that an action needs, besides its resource's own, are running.
 pub fn is_available(cx: &Context, kind: &Kind, action: &str) -> bool {

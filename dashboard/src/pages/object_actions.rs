@@ -58,7 +58,7 @@ async fn create_folder(cx: Context) -> Result<Form> {
     Ok(form.command("aws s3api put-object --bucket {id} --key {prefix}{name}/").run(
         async move |cx, input| {
             let key = format!("{prefix}{}/", checked_path(input.text("name"))?);
-            let call = Object { bucket, key, version: String::new() }.call(Method::PUT);
+            let call = Object { bucket, key, version: String::new() }.call(&cx, Method::PUT);
             cx.send(call.header("content-type", "application/directory").header("content-length", "0"))
                 .await?;
             Ok(Done::default())
@@ -76,19 +76,25 @@ async fn share(cx: Context) -> Result<Form> {
         .command("aws s3 presign s3://{id}/{key} --expires-in {seconds}")
         .bind("key", &object.key);
     Ok(form.run(async move |cx, input| {
-        let expires = OffsetDateTime::now_utc().unix_timestamp() + input.text("seconds").parse().unwrap_or(0);
-        let url = format!("{}{}", cx.public_url(Service::Swift), object.path());
-        let path = percent_decode_str(&url[url.find("/v1/").unwrap_or(0)..]).decode_utf8_lossy();
-        let mut mac =
-            Hmac::<Sha256>::new_from_slice(signing_key(&cx).await?.as_bytes()).map_err(Error::unexpected)?;
-        mac.update(format!("GET\n{expires}\n{path}").as_bytes());
-        let link = format!(
-            "{url}?temp_url_sig={}&temp_url_expires={expires}",
-            hex::encode(mac.finalize().into_bytes())
-        );
+        let link = share_link(&cx, &object, input.text("seconds")).await?;
         let note = t("Anyone with the link can download this object until the link expires.");
         Ok(Reveal { title: t("Share link"), note, values: vec![Code::new(t("Link"), link)] }.into())
     }))
+}
+
+/// A presigned URL for a login by key, and a Swift temporary URL otherwise.
+async fn share_link(cx: &Context, object: &Object, seconds: &str) -> Result<String> {
+    if let Some(key) = cx.key() {
+        let url = format!("{}{}", cx.public_url(Service::S3), object.path());
+        return key.pair.signer(&cx.app.upstream.s3_region, "s3")?.presign(&url, seconds);
+    }
+    let expires = OffsetDateTime::now_utc().unix_timestamp() + seconds.parse().unwrap_or(0);
+    let url = format!("{}{}", cx.public_url(Service::Swift), object.path());
+    let path = percent_decode_str(&url[url.find("/v1/").unwrap_or(0)..]).decode_utf8_lossy();
+    let mut mac =
+        Hmac::<Sha256>::new_from_slice(signing_key(cx).await?.as_bytes()).map_err(Error::unexpected)?;
+    mac.update(format!("GET\n{expires}\n{path}").as_bytes());
+    Ok(format!("{url}?temp_url_sig={}&temp_url_expires={expires}", hex::encode(mac.finalize().into_bytes())))
 }
 
 /// The account's key for temporary URLs, created on first use. A bucket's key would not cover a large object's parts.
@@ -151,7 +157,7 @@ pub fn warn_of_parts(form: Form, bucket: &Id) -> Form {
 }
 
 async fn remove(cx: &Context, object: Object) -> Result<()> {
-    optional(cx.send(object.call(Method::DELETE)).await).map(drop)
+    optional(cx.send(object.call(cx, Method::DELETE)).await).map(drop)
 }
 
 /// A released route that deletes a folder within one request. The pages use `delete_items`.

@@ -1,5 +1,7 @@
 //! Reads the listing of a bucket.
 
+mod by_key;
+
 use serde::{Deserialize, Serialize};
 
 use super::buckets::BUCKETS;
@@ -8,6 +10,9 @@ use crate::api::{self, Call, Id, Service};
 use crate::context::Context;
 use crate::error::Result;
 use crate::ui::Link;
+
+/// The content type with which Swift lists a delete marker.
+const DELETE_MARKER: &str = "application/x-deleted";
 
 /// An entry of a listing: an object, a version, or a folder.
 #[derive(Default, Deserialize)]
@@ -20,6 +25,8 @@ pub struct Entry {
     pub last_modified: Option<String>,
     pub version_id: String,
     pub is_latest: bool,
+    /// S3's marker after this version. Unlike the id `null`, it stays valid when the version is deleted.
+    version_marker: Option<String>,
 }
 
 impl Entry {
@@ -28,12 +35,13 @@ impl Entry {
     }
 
     pub fn is_delete_marker(&self) -> bool {
-        self.content_type.starts_with("application/x-deleted")
+        self.content_type.starts_with(DELETE_MARKER)
     }
 
     /// Continues a listing after this entry. Version ids contain no slash.
     pub fn marker(&self, with_versions: bool) -> String {
-        if with_versions { format!("{}/{}", self.version_id, self.key()) } else { self.key().to_owned() }
+        let version = self.version_marker.as_ref().unwrap_or(&self.version_id);
+        if with_versions { format!("{version}/{}", self.key()) } else { self.key().to_owned() }
     }
 
     pub fn object(&self, bucket: &Id) -> Object {
@@ -102,8 +110,8 @@ impl Item {
         (marker, limit): (&str, usize),
     ) -> Result<Vec<Entry>> {
         let limit = if self.is_folder() || with_versions { limit } else { 1 };
-        let call = Listing { bucket, prefix: self.key(), with_versions }.call(marker, limit);
-        let mut entries: Vec<Entry> = cx.fetch(call, "").await?;
+        let listing = Listing { bucket, prefix: self.key(), with_versions };
+        let mut entries = listing.fetch(cx, "", marker, limit).await?;
         entries.retain(|entry| self.is_folder() || entry.name == self.key());
         Ok(entries)
     }
@@ -128,6 +136,13 @@ impl Listing<'_> {
 
     /// Objects and folders, without the folders' contents.
     pub async fn level(&self, cx: &Context, marker: &str, limit: usize) -> Result<Vec<Entry>> {
-        cx.fetch(self.call(marker, limit).query("delimiter", "/"), "").await
+        self.fetch(cx, "/", marker, limit).await
+    }
+
+    async fn fetch(&self, cx: &Context, delimiter: &str, marker: &str, limit: usize) -> Result<Vec<Entry>> {
+        if cx.key().is_some() {
+            return Box::pin(by_key::list(cx, self, delimiter, marker, limit)).await;
+        }
+        cx.fetch(self.call(marker, limit).query("delimiter", delimiter), "").await
     }
 }

@@ -17,9 +17,10 @@ pub async fn restore(cx: Context) -> Result<Form> {
         return Err(Error::not_found());
     }
     let form = Form::about(t("Restore"), &object.key);
-    let form = match Bucket::get(&cx, &object.bucket).await?.is_versioned() {
-        true => form.note(t("A copy of this version becomes the current one. The other versions are kept.")),
-        false => form.warning(t(
+    let form = match Bucket::get(&cx, &object.bucket).await?.versioned {
+        None => form,
+        Some(true) => form.note(t("A copy of this version becomes the current one. The other versions are kept.")),
+        Some(false) => form.warning(t(
             "Versioning is off. A copy of this version replaces any version that was written while it was off.",
         )),
     };
@@ -35,8 +36,9 @@ pub async fn restore(cx: Context) -> Result<Form> {
 async fn copy(cx: &Context, object: &Object) -> Result<()> {
     if !cx.has(Service::S3) {
         let method = Method::from_bytes(b"COPY").map_err(Error::unexpected)?;
-        let call =
-            object.call(method).header("destination", format!("{}/{}", object.bucket, encode(&object.key)));
+        let call = object
+            .call(cx, method)
+            .header("destination", format!("{}/{}", object.bucket, encode(&object.key)));
         return cx.send(call).await.map(drop);
     }
     let source = object.target(cx);

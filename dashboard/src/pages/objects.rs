@@ -13,7 +13,7 @@ use super::object_protection;
 use super::transfer::Preview;
 use crate::api::{self, Call, Id, Service, encode, header};
 use crate::context::Context;
-use crate::error::{Error, Result, optional};
+use crate::error::{Error, Result, if_allowed, optional};
 use crate::i18n::t;
 use crate::s3::Target;
 use crate::ui::{Badge, Button, Cell, Code, Facts, Link, Notice, Page, Pager, Row, Table, Tone, bytes};
@@ -45,7 +45,11 @@ impl Object {
         format!("/{}", if is_plain { path.replace("%2F", "/") } else { path })
     }
 
-    pub fn call(&self, method: Method) -> Call {
+    /// A request in the API that the login uses.
+    pub fn call(&self, cx: &Context, method: Method) -> Call {
+        if cx.key().is_some() {
+            return Service::S3.call(method, self.path()).query("versionId", &self.version).transfer();
+        }
         Service::Swift.call(method, self.path()).query("version-id", &self.version)
     }
 
@@ -55,7 +59,14 @@ impl Object {
     }
 
     pub async fn head(&self, cx: &Context) -> Result<Option<HeaderMap>> {
-        Ok(optional(cx.send(self.call(Method::HEAD)).await)?.map(|response| response.headers().clone()))
+        let response = cx.send(self.call(cx, Method::HEAD)).await;
+        let needs_key =
+            t("This object is encrypted with the client's own key (SSE-C). Use an S3 client to read it.");
+        let response = match response {
+            Err(error) if cx.key().is_some() => Err(error.explain(StatusCode::BAD_REQUEST, needs_key)),
+            response => response,
+        };
+        Ok(optional(response)?.map(|response| response.headers().clone()))
     }
 
     fn href(&self, page: &str) -> String {
@@ -123,7 +134,7 @@ fn row(cx: &Context, bucket: &Id, prefix: &str, entry: Entry) -> Row {
         (t("Folder").into(), batch(&["rename", "copy_to", "move_to", "delete_items"]))
     } else if object.version.is_empty() {
         (
-            entry.content_type.clone().into(),
+            if entry.content_type.is_empty() { t("File").into() } else { entry.content_type.clone().into() },
             [single("share"), batch(&["rename", "copy_to", "move_to"]), single("delete")].concat(),
         )
     } else if entry.is_delete_marker() {
@@ -162,11 +173,11 @@ async fn frame(cx: &Context, id: &Id, prefix: &str) -> Result<(Page, Bucket)> {
         tokio::join!(Bucket::get(cx, id), Exposure::of(cx, id), super::bucket_transfers::blocks(cx, id));
     let (bucket, mut page) = (bucket?, page_in(id, prefix));
     page.blocks = transfers;
-    page.status = Some(if exposure.is_public(&bucket) {
-        Badge::new(t("Public"), Tone::Warning)
-    } else {
-        Badge::new(t("Private"), Tone::Neutral)
-    });
+    if exposure.is_public(&bucket) {
+        page.status = Some(Badge::new(t("Public"), Tone::Warning));
+    } else if cx.key().is_none() || (exposure.is_known && bucket.public.is_some()) {
+        page.status = Some(Badge::new(t("Private"), Tone::Neutral));
+    }
     if prefix.is_empty() {
         let button = |slug| BUCKETS.button(slug, &[("id", &id.0), ("then", "list")]);
         page.menu = BUCKETS.actions.iter().map(|it| button(it.slug)).collect();
@@ -198,7 +209,18 @@ pub async fn browse(cx: Context) -> Result<Page> {
     }
     let searched = format!("{prefix}{}", cx.param("q"));
     let (frame, entries) = tokio::join!(frame(&cx, &id, prefix), list(&cx, &id, &searched, with_versions));
-    let ((page, bucket), mut entries) = (frame?, entries?);
+    let (mut page, bucket) = frame?;
+    page.upload = Some(BUCKETS.href(&id));
+    let mut entries = match entries {
+        // The key may still be allowed to upload here, or to list a folder.
+        Err(error) if error.status == StatusCode::FORBIDDEN && cx.key().is_some() => {
+            page.buttons.push(BUCKETS.button("open", &[]));
+            return Ok(
+                page.block(&error.explain(StatusCode::FORBIDDEN, t("This key may not list these objects.")))
+            );
+        }
+        entries => entries?,
+    };
     entries.retain(|entry| with_versions || entry.key() != prefix || entry.bytes > 0);
     let mut table = match cx.param("q") {
         "" if !cx.session.may_write => table(&cx, &id, prefix, entries),
@@ -215,9 +237,8 @@ pub async fn browse(cx: Context) -> Result<Page> {
     }
     let mut page = page.block(&table);
     page.search = Some(t("Search by prefix"));
-    page.upload = Some(BUCKETS.href(&id));
     page.buttons = vec![OBJECTS.button("create_folder", &[("id", &id.0), ("prefix", prefix)])];
-    if prefix.is_empty() && cx.has(Service::S3) {
+    if prefix.is_empty() && cx.has(Service::S3) && cx.may_manage() {
         page.buttons.push(BUCKETS.button("connect_application", &[("id", &id.0)]));
     }
     Ok(page)
@@ -236,7 +257,7 @@ pub async fn show(cx: Context) -> Result<Page> {
     let (bucket, headers) = tokio::try_join!(Bucket::get(&cx, &object.bucket), object.head(&cx))?;
     let mut versions = Vec::new();
     if bucket.has_versions() {
-        versions = list(&cx, &object.bucket, &object.key, true).await?;
+        versions = if_allowed(list(&cx, &object.bucket, &object.key, true).await)?.unwrap_or_default();
         versions.retain(|entry| entry.name == object.key);
     }
     let mut page = page_in(&object.bucket, &object.key);
@@ -285,9 +306,10 @@ async fn describe(
             (t("S3 URI"), Cell::code(format!("s3://{}/{}", object.bucket.0, object.key))),
         ],
     ));
+    let metadata_prefix = if cx.key().is_some() { "x-amz-meta-" } else { "x-object-meta-" };
     let pair = |name: &http::HeaderName| {
         Some((
-            name.as_str().strip_prefix("x-object-meta-")?.to_owned(),
+            name.as_str().strip_prefix(metadata_prefix)?.to_owned(),
             header(headers, name.as_str()).to_owned().into(),
         ))
     };
@@ -338,7 +360,7 @@ async fn public_link(cx: &Context, object: &Object, headers: &HeaderMap) -> Opti
 
 async fn beginning(cx: &Context, object: &Object) -> Result<String> {
     let range = format!("bytes=0-{}", MAX_TEXT_PREVIEW - 1);
-    let mut response = cx.send(object.call(Method::GET).header("range", range)).await?;
+    let mut response = cx.send(object.call(cx, Method::GET).header("range", range)).await?;
     let mut text = Vec::new();
     // A server may ignore the range.
     while text.len() < MAX_TEXT_PREVIEW

@@ -47,7 +47,7 @@ fn essence(content_type: &str) -> &str {
 
 pub async fn download(cx: Context, request: HeaderMap) -> Result<Response> {
     let object = Object::of(&cx)?;
-    let response = cx.send(forward(object.call(Method::GET), &request, &["range", "if-range"])).await?;
+    let response = cx.send(forward(object.call(&cx, Method::GET), &request, &["range", "if-range"])).await?;
     let mut headers = HeaderMap::new();
     for name in ["content-length", "content-range", "accept-ranges", "etag", "last-modified"] {
         headers.extend(
@@ -85,7 +85,7 @@ pub fn current(cx: &Context) -> Result<Object> {
 
 pub async fn upload(cx: Context, request: HeaderMap, body: Body) -> Result<StatusCode> {
     let call = forward(
-        current(&cx)?.call(Method::PUT),
+        current(&cx)?.call(&cx, Method::PUT),
         &request,
         &["content-length", "content-type", "if-none-match"],
     );

@@ -96,6 +96,8 @@ struct Protection {
     in_store: bool,
     survives: Survives,
     last_backup_at: Option<String>,
+    #[serde(default)]
+    warnings: Vec<String>,
 }
 
 impl Volume {
@@ -160,6 +162,7 @@ async fn protection_card(cx: Context) -> Result<Vec<Html>> {
         facts.push((t("Durability"), protection.survives.into()));
         facts.push((t("Stored in"), place.into()));
         facts.push((t("Last backup"), last_backup(protection.last_backup_at)));
+        facts.extend(protection.warnings.into_iter().map(|text| (t("Warning"), text.into())));
         actions.extend((volume.is_idle() && !protection.in_store).then_some("move_to_store"));
     }
     facts.push((t("Backup schedule"), Schedule::of(&VOLUMES, &volume.metadata).into()));

@@ -1,5 +1,6 @@
 //! The client of the S3 API, for what Swift's API lacks: bucket settings, object lock and multipart uploads.
 
+pub mod sign;
 mod xml;
 
 use base64::Engine;

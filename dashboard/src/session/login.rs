@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use http::StatusCode;
 use kodiak_auth::Secret;
 use parking_lot::Mutex;
 use time::{Duration, OffsetDateTime};
@@ -10,11 +11,12 @@ use time::{Duration, OffsetDateTime};
 use super::{Session, random_secret, scope};
 use crate::api::Id;
 use crate::error::{Error, Result};
+use crate::i18n::t;
 use crate::pages::archive::Archives;
 use crate::server::App;
 
 /// An older login is not renewed.
-const MAX_AGE: Duration = Duration::days(7);
+pub const MAX_AGE: Duration = Duration::days(7);
 /// Sessions that are cached. Any other is created again when it is needed.
 const MAX_PROJECTS: usize = 8;
 
@@ -49,6 +51,11 @@ impl Login {
     pub fn new(unscoped: Secret, session: Session, binding: String) -> Login {
         let started = OffsetDateTime::now_utc();
         let lifetime = session.expires - started;
+        // Every node must accept the forms of a login by key.
+        let shared_csrf_key = session
+            .key
+            .as_ref()
+            .map(|key| blake3::derive_key("kodiak dashboard csrf", key.claims.id.expose().as_bytes()));
         Login {
             id: random_secret(),
             binding,
@@ -57,7 +64,7 @@ impl Login {
             lifetime,
             archives: Archives::default(),
             started,
-            csrf_key: rand::random(),
+            csrf_key: shared_csrf_key.unwrap_or_else(rand::random),
             state: Mutex::new(State {
                 unscoped,
                 expires: session.expires,
@@ -93,6 +100,9 @@ impl Login {
         let cached = || self.state.lock().sessions.iter().find(|it| it.project.id == *project).cloned();
         if let Some(session) = cached() {
             return Ok(session);
+        }
+        if app.node.key_logins.is_some() {
+            return Err(Error::new(StatusCode::FORBIDDEN, t("This page belongs to another account.")));
         }
         let _fetching = self.fetching.lock().await;
         if let Some(session) = cached() {

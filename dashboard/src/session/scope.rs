@@ -85,6 +85,7 @@ pub async fn scope(app: &App, login_token: &Secret, project: &Id) -> Result<Sess
         user: token.user.named,
         user_domain: token.user.domain,
         project: token.project,
+        key: None,
     })
 }
 

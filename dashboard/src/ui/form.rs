@@ -23,6 +23,7 @@ pub struct Form {
     /// The name of the resource that the form acts on.
     subject: String,
     note: Option<Text>,
+    notice: Option<Html>,
     button: Text,
     is_dangerous: bool,
     fields: Vec<Field>,
@@ -75,6 +76,7 @@ impl Form {
             title,
             subject: String::new(),
             note: None,
+            notice: None,
             button: title,
             is_dangerous: false,
             fields: Vec::new(),
@@ -102,6 +104,11 @@ impl Form {
 
     pub fn note(self, note: Text) -> Form {
         Form { note: Some(note), ..self }
+    }
+
+    /// Shown above everything else.
+    pub fn notice(self, notice: Option<Html>) -> Form {
+        Form { notice, ..self }
     }
 
     /// Marks the action as destructive.

@@ -62,6 +62,8 @@ impl Page {
     }
 
     pub fn respond(mut self, cx: &Context) -> Response {
+        // A login by key has no overview.
+        self.crumbs.retain(|link| link.href != "/" || cx.key().is_none());
         self.menu.retain(Button::is_offered);
         self.buttons.retain(Button::is_offered);
         self.upload = self.upload.filter(|_| cx.session.may_write);

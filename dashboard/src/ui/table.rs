@@ -82,6 +82,17 @@ impl Table {
         Table { rows: rows.into_iter().collect(), ..self }
     }
 
+    /// Adds a column with a cell for each row's name, unless it would be empty.
+    pub fn add_sparse_column(&mut self, title: Text, cell: impl Fn(&str) -> Option<Cell>) {
+        if self.rows.iter().all(|row| cell(&row.name).is_none()) {
+            return;
+        }
+        self.columns.push(title);
+        for row in &mut self.rows {
+            row.cells.push(cell(&row.name).unwrap_or(Cell::Empty));
+        }
+    }
+
     pub fn cells(&mut self) -> Vec<&mut Cell> {
         self.rows.iter_mut().flat_map(|row| &mut row.cells).collect()
     }

@@ -7,7 +7,8 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use kodiak_node::config::data;
-use kodiak_node::config::settings::{Settings, units};
+use kodiak_node::config::settings::Settings;
+use kodiak_node::control_plane::dashboard;
 use kodiak_node::control_plane::descriptor::{
     Descriptor, NewService, SERVICES, member_address, port_or_free,
 };
@@ -26,7 +27,7 @@ const VOLUME_STORE: &str = "volume-store";
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Enable {
-    /// The services to add. Each requires identity.
+    /// The services to add. Each requires identity, except that the dashboard can use S3 keys instead.
     #[arg(required = true, value_name = "SERVICE")]
     #[arg(value_parser = PossibleValuesParser::new(SERVICES.iter().map(|service| service.name).chain(["identity", VOLUME_STORE])))]
     services: Vec<String>,
@@ -89,7 +90,7 @@ pub fn run(arguments: Enable) -> Result<()> {
         report.extend(add_store(&mut text, &settings, arguments.default)?);
     }
     if text != before {
-        units::parse(&text).context("cannot extend the configuration")?.check()?;
+        settings.layers.edited(&text)?.settings().context("cannot extend the configuration")?.check()?;
         data::write_secret(&file, text.as_bytes())?;
         report.push(format!(
             "Restart to apply: kodiak down --keep-guests --data {0} && kodiak up -d --data {0}",
@@ -108,7 +109,7 @@ fn add_store(text: &mut String, settings: &Settings, as_default: bool) -> Result
     );
     let mut report = Vec::new();
     if let Some(name) = missing_shared_backend(settings) {
-        if text.parse::<DocumentMut>()?["volume"].get("backend").is_none() {
+        if settings.layers.edited(text)?.table()["volume"].get("backend").is_none() {
             // The default backend applies only while the file names none.
             set(text, &["volume", "backend", "file"], "driver", "file")?;
             set(text, &["volume", "backend", "file"], "folder", "volumes")?;
@@ -153,7 +154,8 @@ fn set(text: &mut String, section: &[&str], key: &str, new: &str) -> Result<()> 
 
 /// Refuses a service that a cluster member cannot run.
 fn check_member(service: &Descriptor, settings: &Settings) -> Result<()> {
-    if settings.cluster.folder.is_none() {
+    let uses_keys = service.name == dashboard::SERVICE.name && settings.proxy.keystone.is_none();
+    if settings.cluster.folder.is_none() || uses_keys {
         return Ok(());
     }
     ensure!(

@@ -1,12 +1,15 @@
 //! Wires the dashboard, and the admin API that shares its listener.
 
+mod backend;
+pub(crate) mod by_key;
+
 use anyhow::{Context, Result, ensure};
 use axum::routing::any_service;
 use kodiak_dashboard::{Node, SsoProvider, Upstream};
 use kodiak_service::serve;
 
 use crate::admin;
-use crate::config::endpoints::Endpoints;
+use crate::config::endpoints::{Endpoints, IDENTITY_URL};
 use crate::config::public_name;
 use crate::config::settings::Settings;
 use crate::control_plane::descriptor::Descriptor;
@@ -32,7 +35,12 @@ fn hint(url: &str, endpoints: &Endpoints) -> String {
         Some(login) => {
             format!("Dashboard  {url}\n  Log in as {} with the password {}", login.user, login.password)
         }
-        None => format!("Dashboard  {url}\n  Log in with a Keystone user name and password"),
+        None if endpoints.services.contains_key(IDENTITY_URL) => {
+            format!("Dashboard  {url}\n  Log in with a Keystone user name and password")
+        }
+        None => format!(
+            "Dashboard  {url}\n  Log in with an S3 key, or as a Keystone user if [proxy.keystone] is set"
+        ),
     }
 }
 

@@ -47,7 +47,7 @@ pub struct Listeners {
 /// With the api role, the address of each service. A volume worker without that role gets only a loopback listener,
 /// on which it serves images to itself.
 fn addresses(settings: &Settings) -> Vec<(&'static str, Address)> {
-    if settings.roles.has(Role::Api) {
+    if settings.roles.has(Role::Api) || settings.has_key_dashboard() {
         let identity =
             settings.identity.iter().map(|own| (IDENTITY, Address::new(own.listen, &own.public_url)));
         let others = descriptor::served(settings).map(|(service, address)| (service.name, address));

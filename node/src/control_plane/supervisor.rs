@@ -16,12 +16,14 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::config::endpoints::Endpoints;
-use crate::control_plane::control;
+use crate::control_plane::dashboard::by_key::KeyDashboard;
 use crate::control_plane::listeners::Listeners;
 use crate::control_plane::services::{Backend, Environment, Services};
 use crate::control_plane::state::State;
 use crate::control_plane::verifier::LateVerifier;
+use crate::control_plane::{control, dashboard};
 use crate::health::CloudSource;
+use crate::object_plane::proxy::Proxy;
 
 /// PostgreSQL counts as unavailable when it has not responded for this long.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,6 +79,18 @@ impl<'a> Supervisor<'a> {
             None if self.environment.settings.identity.is_some() => Some(self.verifier.clone()),
             None => None,
         }
+    }
+
+    /// Without a Keystone the control plane is off, and the dashboard runs with the proxy instead.
+    pub fn add_dashboard(&self, mut proxy: Option<Proxy>, listeners: &Listeners) -> Result<Option<Proxy>> {
+        if self.environment.settings.has_key_dashboard()
+            && let Some(proxy) = &mut proxy
+            && let Some(bound) = listeners.open(dashboard::SERVICE.name)?
+        {
+            let dashboard = KeyDashboard::new(&self.environment, bound.listener, proxy);
+            proxy.dashboard = Some(dashboard.context("cannot start the dashboard")?);
+        }
+        Ok(proxy)
     }
 
     /// Changes whenever [`Supervisor::endpoints`] does.

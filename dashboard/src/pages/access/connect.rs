@@ -35,13 +35,25 @@ pub async fn connect_application(cx: Context) -> Result<Form> {
     let permissions = [Choice::new("write", t("Read and write")), Choice::new("read", t("Read only"))];
     let start =
         format!("kodiak key create --endpoint {} --bucket={}", quote(cx.public_url(S3)), quote(&bucket.0));
+    let note = match cx.key() {
+        Some(_) => {
+            t("This creates an S3 key that reaches only this bucket. It ends if your own key is removed.")
+        }
+        None => t(
+            "This creates an S3 key that reaches only this bucket. It works while you have a role in the project.",
+        ),
+    };
     let form = Form::about(t("Connect an application"), &bucket.0)
-        .note(t("This creates an S3 key that reaches only this bucket. It works while you have a role in the project."))
+        .note(note)
         .fields([
             Field::name().trimmed().hint(t("For example, the application that will use the key.")),
             Field::select("permissions", t("Permissions"), permissions).value("write"),
-            Field::select("days", t("Expires in"), LIFETIMES.map(|(days, label)| Choice::new(days, label))).value(90),
-            Field::text("prefix", t("Prefix")).optional().advanced().hint(t("Limits the key to a folder, such as logs/")),
+            Field::select("days", t("Expires in"), LIFETIMES.map(|(days, label)| Choice::new(days, label)))
+                .value(90),
+            Field::text("prefix", t("Prefix"))
+                .optional()
+                .advanced()
+                .hint(t("Limits the key to a folder, such as logs/")),
         ])
         .done(t("Created a key for {}"))
         .computed_command(move |input| start + &options(input));
@@ -58,7 +70,8 @@ pub async fn connect_application(cx: Context) -> Result<Form> {
             request["expires"] = expiry.format(&Rfc3339).map_err(Error::unexpected)?.into();
         }
         let parent = parent_key::find_or_create(&cx).await?;
-        let response = parent_key::post(&cx, &parent, "s3", Some(ROUTE), request.to_string()).await?;
+        let response =
+            cx.send_signed(S3.post("").flag(ROUTE).text(request.to_string()), &parent, "s3").await?;
         let key = api::body(response, "").await?;
         Ok(settings(&cx, &bucket, key).into())
     }))

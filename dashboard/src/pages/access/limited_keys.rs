@@ -48,7 +48,7 @@ impl LimitedKey {
 
     fn row(&self, cx: &Context) -> Row {
         let slash = if self.prefix.is_empty() { "" } else { "/" };
-        let creator = match self.user.split_once(':') {
+        let creator = match self.user.split_once(':').filter(|_| cx.key().is_none()) {
             Some((_, user)) if user == cx.session.user.id.0 => cx.session.user.name.clone().into(),
             Some((project, user)) if project == cx.project().0 => {
                 Cell::Reference(&USERS, Id(user.to_owned()))
@@ -81,7 +81,10 @@ pub async fn names(cx: &Context) -> Vec<String> {
 /// Newest first. `None` if the user's role cannot manage keys, or there is no S3 service.
 pub async fn table(cx: &Context) -> Result<Option<Table>> {
     let mut keys = match list(cx).await {
-        Err(error) if matches!(error.status, StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => {
+        Err(error)
+            if cx.key().is_none()
+                && matches!(error.status, StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) =>
+        {
             return Ok(None);
         }
         keys => keys?,

@@ -54,18 +54,25 @@ impl From<S3Key> for View {
 }
 
 pub async fn keys_page(cx: Context) -> Result<Page> {
-    let (tab, has_iam) = (Entity::of(&cx).ok(), cx.session.may_write && cx.has(S3));
+    let tab = Entity::of(&cx).ok();
+    let has_iam = cx.may_manage() && cx.has(S3);
     let mut page = match tab {
         Some(entity) if !cx.param("id").is_empty() => return iam::detail_page(&cx, entity).await,
         Some(entity) => iam::list_page(&cx, entity).await?,
-        None => list_page_of(&S3_KEYS, cx).await?,
+        None if cx.key().is_some() => {
+            let mut page = Page::new(S3_KEYS.title);
+            page.blocks = other_keys(cx.clone()).await?;
+            page
+        }
+        None => list_page_of(&S3_KEYS, cx.clone()).await?,
     };
     if has_iam {
         page.tabs.push(Link::new(t("Keys"), S3_KEYS.crumb().href).current(tab.is_none()));
         page.tabs.extend(Entity::ALL.map(|entity| entity.crumb().current(tab == Some(entity))));
         page.buttons.extend(["create_session", "check_access"].map(|action| IAM.button(action, &[])));
     }
-    Ok(page.block(&guide()))
+    // The guide is about projects and EC2 credentials.
+    Ok(if cx.key().is_some() { page } else { page.block(&guide()) })
 }
 
 fn guide() -> Facts {

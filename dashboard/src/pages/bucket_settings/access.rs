@@ -52,6 +52,8 @@ pub fn status(is_enabled: bool) -> Cell {
 #[derive(Clone, Copy)]
 pub struct Exposure {
     pub by_policy: bool,
+    /// Whether the policy's status could be read.
+    pub is_known: bool,
     ignores_acl: bool,
 }
 
@@ -61,6 +63,7 @@ impl Exposure {
         let (is_public, block) = tokio::join!(has_public_policy(cx, &target), BLOCK.get(cx, &target));
         let block = block.unwrap_or_default();
         Exposure {
+            is_known: is_public.is_ok(),
             by_policy: is_public.unwrap_or(false) && block.get("RestrictPublicBuckets") != "true",
             ignores_acl: block.get("IgnorePublicAcls") == "true",
         }

@@ -146,7 +146,10 @@ pub async fn facts(cx: &Context, text: &str) -> Vec<(Text, Cell)> {
         .collect();
     if presets.iter().any(|it| matches!(it, Preset::Reader(_))) {
         let names = readers(&presets, &known_projects(cx).await).into_iter().map(|it| it.label).collect();
-        let account = cx.public_url(Swift).rsplit('/').next().unwrap_or_default();
+        let account = match cx.key() {
+            Some(key) => key.holder.account.as_str(),
+            None => cx.public_url(Swift).rsplit('/').next().unwrap_or_default(),
+        };
         facts.push((t("Projects that can read"), Cell::List(names)));
         facts.push((t("Bucket name for other projects"), format!("{account}__{bucket}").into()));
     }
@@ -164,6 +167,9 @@ fn fields(cx: &Context, presets: &[Preset], known: &[Named]) -> Vec<Field> {
     let ids: Vec<String> = readers.iter().map(|it| it.value.clone()).collect();
     if !readers.is_empty() {
         fields.push(Field::checks("readers", t("Projects that can read"), readers).value(ids.join("\n")));
+    }
+    if cx.key().is_some() {
+        return fields;
     }
     let others: Vec<_> = known.iter().filter(|it| it.id != *cx.project()).map(Choice::from).collect();
     let by_id = Field::text("project_id", t("Read-only for the project with this ID"))

@@ -19,9 +19,9 @@ use crate::error::Result;
 use crate::i18n::{Text, t};
 use crate::resource::{Handler, Kind, action, handler};
 use crate::s3::Target;
-use crate::ui::{Button, Facts, Html};
+use crate::ui::{Button, Cell, Facts, Html};
 use access::{block_public_access, delete_policy, ownership, policy};
-use common_policies::common_policies;
+pub use common_policies::common_policies;
 use protection::{encryption, object_lock};
 use rules::{add_rule, delete_rule, edit_rule};
 use website::{delete_website, website};
@@ -70,10 +70,13 @@ fn button(cx: &Context, action: &str) -> Button {
 
 /// A section that cannot be read shows its error. The others must stay usable, to repair a policy for example.
 pub async fn sections(cx: &Context, bucket: &Bucket) -> Vec<Html> {
-    let facts =
-        [(t("Public by ACL"), bucket.is_public().into()), (t("Versioning"), status(bucket.is_versioned()))];
+    let facts = [
+        (t("Public by ACL"), bucket.public.map_or(Cell::Empty, Cell::from)),
+        (t("Versioning"), bucket.versioned.map_or(Cell::Empty, status)),
+    ];
     let buttons = ["access", "versioning"].map(|action| BUCKETS.button(action, &[("id", cx.param("id"))]));
-    let mut blocks = vec![Html::of(&Facts::new(t("General"), facts).section(buttons))];
+    let mut blocks = Vec::from_iter(super::declared::bucket_notice(cx).await);
+    blocks.push(Html::of(&Facts::new(t("General"), facts).section(buttons)));
     let loads: Vec<_> = SECTIONS.iter().map(|(_, load)| load(cx.clone())).collect();
     for ((title, _), loaded) in SECTIONS.iter().zip(join_all(loads).await) {
         blocks.push(loaded.unwrap_or_else(|error| Html::of(&Facts::failed(*title, &error))));

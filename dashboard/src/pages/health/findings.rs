@@ -45,6 +45,9 @@ const TITLES: &[(&str, Text)] = &[
     ("older-release", t("A node runs an older release")),
     ("recovery-kit", t("A recovery kit is needed")),
     ("replication-unconfirmed", t("A replication is unconfirmed")),
+    ("settings-not-applied", t("Settings not applied")),
+    ("apply-failing", t("The file of buckets and users is not applied")),
+    ("apply-outdated", t("A node has an outdated file of buckets and users")),
 ];
 
 pub fn title(finding: &Finding) -> String {

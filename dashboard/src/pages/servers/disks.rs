@@ -74,6 +74,8 @@ pub async fn protection_card(cx: &Context, server: &Server) -> Option<Html> {
         (t("Last backup"), last_backup(protection.last_backup_at)),
         (t("Backup schedule"), server.schedule().into()),
     ];
+    let warnings = protection.warnings.iter().map(|text| (t("Warning"), Cell::from(text.clone())));
+    let facts = facts.into_iter().chain(warnings);
 
     let can_move = cx.has(Cinder)
         && server.is_idle_in(&["ACTIVE", "SHUTOFF"])

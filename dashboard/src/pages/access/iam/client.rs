@@ -9,8 +9,8 @@ use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::t;
 use crate::pages::access::parent_key;
-use crate::pages::access::s3_keys::S3Key;
 use crate::s3::Element;
+use crate::s3::sign::KeyPair;
 use crate::ui::quote;
 
 pub const SESSION_POLICY: &str = "PolicyArns.member.1.arn";
@@ -67,13 +67,13 @@ fn kebab_case(name: &str) -> String {
 
 pub struct Client<'a> {
     cx: &'a Context,
-    key: S3Key,
+    key: KeyPair,
 }
 
 impl Client<'_> {
     pub async fn new(cx: &Context) -> Result<Client<'_>> {
         // IAM would refuse a reader too, but only after the parent key had been created.
-        if !cx.session.may_write {
+        if !cx.session.may_write && cx.key().is_none() {
             return Err(Error::new(StatusCode::FORBIDDEN, t("Your role in this project cannot manage IAM.")));
         }
         Ok(Client { cx, key: parent_key::find_or_create(cx).await? })
@@ -84,7 +84,7 @@ impl Client<'_> {
         let pairs: Vec<String> =
             parameters.iter().map(|(name, value)| format!("&{name}={}", encode(value))).collect();
         let body = format!("Action={action}{}", pairs.concat());
-        let response = parent_key::post(self.cx, &self.key, service, None, body).await?;
+        let response = self.cx.send_signed(S3.post("").text(body), &self.key, service).await?;
         let mut document = Element::parse(&response.text().await.map_err(Error::unexpected)?)?;
         Ok(std::mem::take(document.child(&format!("{action}Result"))))
     }

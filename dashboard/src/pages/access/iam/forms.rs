@@ -299,7 +299,7 @@ pub async fn create_session(cx: Context) -> Result<Form> {
         // A user's name can have characters that a session's name cannot.
         let request = Request::sts("AssumeRole")
             .with("RoleArn", input.text("role"))
-            .with("RoleSessionName", &cx.session.user.id.0);
+            .with("RoleSessionName", if cx.key().is_some() { "dashboard" } else { &cx.session.user.id.0 });
         vec![
             request.with("DurationSeconds", input.text("seconds")).with(SESSION_POLICY, input.text("policy")),
         ]

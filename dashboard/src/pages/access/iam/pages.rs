@@ -7,6 +7,7 @@ use super::{Dependents, Entity, IAM, S3_KEYS};
 use crate::context::Context;
 use crate::error::{Result, optional};
 use crate::i18n::t;
+use crate::pages::declared::{self, Declared};
 use crate::s3::Element;
 use crate::ui::{Badge, Button, Cell, Code, Facts, Link, PAGE_SIZE, Page, Pager, Row, Table, Tone};
 
@@ -41,6 +42,8 @@ pub async fn list_page(cx: &Context, entity: Entity) -> Result<Page> {
     let mut table = Table::new(entity.either(t("IAM users"), t("IAM roles")), columns)
         .empty(S3_KEYS.icon, empty)
         .rows(rows.into_iter().flatten());
+    let file = Declared::get(cx).await;
+    declared::mark(&mut table, |name| entity.either(&file.users, &file.roles).contains(name));
     table.pager = Pager::before(cx, listed.find("Marker").map(|marker| marker.text.clone()));
     table.first_step = Some(IAM.button(entity.either("create_user", "create_role"), &[]));
     let mut page = Page::new(S3_KEYS.title).block(&table);
@@ -78,12 +81,20 @@ pub async fn detail_page(cx: &Context, entity: Entity) -> Result<Page> {
     let (name, arn) = (member.get(entity.name_field()), member.get("Arn"));
     let dependents = entity.dependents(&client, name).await?;
     let mut page = Page::new(name).block(&Code::new(t("ARN"), arn));
+    let file = Declared::get(cx).await;
+    if entity.either(&file.users, &file.roles).contains(name) {
+        page.blocks.insert(0, declared::notice());
+    }
     page.crumbs = vec![S3_KEYS.crumb(), entity.crumb()];
     page.buttons.extend(entity.either(None, Some(IAM.button("create_session", &[("item", arn)]))));
     page.buttons.push(check_button(entity, name));
     page.menu = vec![entity.button("delete", name, "")];
     let page = match entity {
-        Entity::User => page.block(&keys(name, &dependents.keys)),
+        Entity::User => {
+            let mut table = keys(name, &dependents.keys);
+            declared::mark(&mut table, |key| file.keys.contains(key));
+            page.block(&table)
+        }
         Entity::Role => {
             let longest = t("{} seconds").with(member.get("MaxSessionDuration"));
             let trust = Facts::new(t("Trust policy"), [(t("Longest session"), longest.into())])

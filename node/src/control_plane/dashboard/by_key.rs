@@ -1,0 +1,84 @@
+//! Wires the dashboard of a node without a Keystone. It runs with the proxy, and uses no database.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use axum::Router;
+use axum::routing::any_service;
+use kodiak_dashboard::{KeyLogins, Node, Upstream};
+use kodiak_listener::Listener;
+use kodiak_service::serve::{self, ServerSettings};
+use metrics_exporter_prometheus::PrometheusHandle;
+use tokio::sync::watch;
+
+use super::backend::Backend;
+use crate::admin::{self, signed};
+use crate::config::public_name::{local, published};
+use crate::control_plane::services::Environment;
+use crate::object_plane::placement::key_bytes;
+use crate::object_plane::proxy::Proxy;
+
+/// How long the proxy's shutdown waits for the dashboard's requests, which may still need to call it.
+const HEAD_START: Duration = Duration::from_secs(3);
+
+/// A dashboard that is ready to accept connections.
+pub struct KeyDashboard {
+    listener: Listener,
+    router: Router,
+    server: ServerSettings,
+    traffic: Arc<signed::History>,
+    recorder: PrometheusHandle,
+}
+
+impl KeyDashboard {
+    pub fn new(environment: &Environment<'_>, listener: Listener, proxy: &Proxy) -> Result<KeyDashboard> {
+        let Environment { settings, store, sources, .. } = environment;
+        let mut own = settings.dashboard.clone().context("the configuration has no section [dashboard]")?;
+        own.listen = listener.local_addr()?;
+        let server = own.server.clone();
+        let upstream = Upstream {
+            identity: String::new(),
+            ca_file: None,
+            admin: format!("{}://{}{}", settings.scheme(), local(own.listen), admin::PREFIX),
+            s3_region: settings.proxy.s3.region.clone(),
+        };
+
+        let bound = proxy.listener.local_addr()?;
+        let local_url = format!("{}://{}", settings.scheme(), local(bound));
+        let public_url = match &settings.proxy.public_url {
+            Some(url) => url.trim_end_matches('/').to_owned(),
+            None => format!("{}://{}", settings.proxy_scheme(), published(settings, bound)),
+        };
+        let backend = Box::new(Backend::new(store.clone(), proxy.s3.clone()));
+        let mut node = Node::default();
+        node.sso = super::sso_providers(settings)?;
+        node.https_client.clone_from(&environment.https_client);
+        node.key_logins =
+            Some(Arc::new(KeyLogins::new(backend, &key_bytes(settings)?, local_url, public_url)));
+
+        let traffic = Arc::new(signed::History::default());
+        let admin_api = signed::router(settings, sources.clone(), traffic.clone(), proxy.s3.clone());
+        let pages = kodiak_dashboard::node_router(own, upstream, node).map_err(anyhow::Error::msg)?;
+        let router = pages.route(&format!("{}/{{*path}}", admin::PREFIX), any_service(admin_api));
+        let router = sources.close_when_stopping(router);
+        Ok(KeyDashboard { listener, router, server, traffic, recorder: sources.recorder.clone() })
+    }
+
+    /// Serves until `stopped` changes, and then tells the proxy when to stop.
+    pub async fn serve(self, mut stopped: watch::Receiver<bool>, stop_proxy: &watch::Sender<bool>) {
+        tokio::spawn(self.traffic.record(self.recorder, stopped.clone()));
+        let serving = serve::run_on(self.listener, self.router, &self.server, stopped.clone());
+        let deadline = async {
+            let _ = stopped.changed().await;
+            tokio::time::sleep(HEAD_START).await;
+            stop_proxy.send_replace(true);
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = serving => {}
+            () = deadline => {}
+        }
+        stop_proxy.send_if_modified(|stop| !std::mem::replace(stop, true));
+    }
+}
