@@ -67,6 +67,11 @@ pub trait Authenticator: Send + Sync + 'static {
     /// The key pair of an S3 access key.
     async fn credential(&self, access_key: &str) -> Result<Credential, AuthError>;
 
+    /// Earlier secrets of an access key that are still valid, while its secret is being changed.
+    async fn old_secrets(&self, _access_key: &str) -> Vec<Secret> {
+        Vec::new()
+    }
+
     /// Whether the owner of a storage account, such as `AUTH_test`, has been disabled or removed. The account's IAM users
     /// and roles are then refused. It is called on each of their requests, so it must be cheap.
     async fn is_suspended(&self, _account: &str) -> Result<bool, AuthError> {

@@ -28,6 +28,8 @@ use crate::lifecycle::{Lifecycle, is_cut_off};
 use crate::object_plane::devices::Inventory;
 use crate::object_plane::losses::LossWatch;
 use crate::object_plane::readiness::Probe;
+use crate::object_plane::reload::Reloader;
+use crate::object_plane::root_key::RootKey;
 use crate::object_plane::witness::Witness;
 
 /// Upper bounds of the latency histograms, seconds.
@@ -72,6 +74,8 @@ pub struct Sources {
     pub is_serving: AtomicBool,
     pub lifecycle: Lifecycle,
     pub health: Monitor,
+    pub reloader: Reloader,
+    pub root_key: Arc<RootKey>,
     pub time: Arc<Timekeeper>,
     pub losses: LossWatch,
     pub witness: Arc<Witness>,
@@ -211,8 +215,14 @@ pub fn why_no_traffic(sources: &Sources) -> Option<&'static str> {
     let (Some(membership), Some(peers)) = (&sources.membership, &sources.peers) else {
         return sources.node.status().iter().all(|device| device.failed).then_some("every device has failed");
     };
+    if crate::lifecycle::is_leaving(membership) {
+        return Some("the node is leaving the cluster");
+    }
     if is_cut_off(membership, peers) {
         return Some("the node is cut off from most storage nodes");
+    }
+    if sources.root_key.is_waiting() {
+        return Some("the node is waiting for the other nodes to confirm the root key pair");
     }
     sources.lifecycle.waiting_for()
 }

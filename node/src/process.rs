@@ -5,12 +5,13 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kodiak_service::log::Log;
+use kodiak_service::log::{ACCESS, Log};
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// What is logged if nobody says otherwise.
-const LOGGED: &str = "info,kodiak::access=off";
+use crate::config::settings::LogSettings;
 
 static SKIPS_EXIT_HANDLERS: AtomicBool = AtomicBool::new(false);
 
@@ -40,14 +41,27 @@ pub fn finish(code: u8) -> ExitCode {
 
 /// Logs to standard error what `KODIAK_LOG` says, as `info,kodiak_volume=debug`. Each request is a line of `kodiak::access`.
 pub fn log() -> Log {
-    let wanted = std::env::var("KODIAK_LOG").ok().and_then(|text| Log::new(&text).ok());
-    let log = wanted.or_else(|| Log::new(LOGGED).ok()).unwrap_or_default();
+    let log = Log::new(&LogSettings::default().filter()).unwrap_or_default();
     // If standard error is closed, reporting the failed write there would panic.
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
     let lines = if std::io::stderr().is_terminal() { lines } else { lines.with_ansi(false) };
     // This fails only if a subscriber is already installed.
     let _ = tracing_subscriber::registry().with(lines).with(log.clone()).try_init();
     log
+}
+
+/// Replaces all levels.
+pub(crate) fn set_log_filter(log: &Log, settings: &LogSettings) {
+    let Ok(filter) = settings.filter().parse::<Targets>() else { return };
+    let mut levels: Vec<(&str, LevelFilter)> = filter.iter().collect();
+    // Setting a target also sets those below it, except for the access log.
+    levels.sort();
+    levels.insert(0, ("", filter.default_level().unwrap_or(LevelFilter::OFF)));
+    let access =
+        levels.iter().rfind(|(target, _)| ACCESS.starts_with(*target)).map(|(_, level)| (ACCESS, *level));
+    for (target, level) in access.into_iter().chain(levels) {
+        log.set(target, level);
+    }
 }
 
 /// Ten thousand connections need as many file descriptors.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Reading;
 use crate::health::UnlistedLoss;
 use crate::metrics::Sources;
+use crate::object_plane::root_key::History;
 use crate::object_plane::witness::Announcement;
 
 /// A survey ends by itself well within this time.
@@ -34,6 +35,8 @@ pub enum Query {
     Positions(Announcement),
     /// Sets or clears the member's record of an [`UnlistedLoss`]. The response says whether that worked.
     UnlistedLoss(Option<String>),
+    /// Carries the caller's root key pairs. The response is the merged [`History`].
+    RootKey(History),
 }
 
 impl Query {
@@ -66,6 +69,7 @@ impl Sources {
             Query::Report => serde_json::to_string(&self.report()),
             Query::Survey(scope) => serde_json::to_string(&self.probe.survey(&scope).await),
             Query::Positions(sent) => serde_json::to_string(&self.witness.respond(caller, sent).await),
+            Query::RootKey(theirs) => serde_json::to_string(&self.root_key.hear(theirs).await),
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
             Query::UnlistedLoss(subject) => {

@@ -11,6 +11,7 @@
 //!
 //! After a signal the node reports unready, serves on for the shutdown delay, and then drains its listeners.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,9 +20,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_util::future::OptionFuture;
-use kodiak_listener::Transport;
+use kodiak_listener::{Listener, Transport};
+use kodiak_proxy::s3::{Remote, S3Front};
 use kodiak_proxy::server::ServerSettings;
-use kodiak_proxy::store::Store;
+use kodiak_proxy::store::{Store, Webhook};
 use kodiak_service::keystone::Keystone;
 use kodiak_service::log::Log;
 use kodiak_storage_api::remote::Gate;
@@ -31,7 +33,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use crate::audit::Auditing;
-use crate::bootstrap::{Bootstrap, formation};
+use crate::bootstrap::{Applier, Bootstrap, formation};
 use crate::clock::Timekeeper;
 use crate::config::data::{require_distinct_devices, take_guest_shutdown_request};
 use crate::config::endpoints::Endpoints;
@@ -50,6 +52,8 @@ use crate::object_plane::member::{Enlisted, Serving};
 use crate::object_plane::open::{ObjectPlane, with_object_plane};
 use crate::object_plane::proxy::{Proxy, transfer_front};
 use crate::object_plane::readiness::Probe;
+use crate::object_plane::reload::{self, Reloader};
+use crate::object_plane::root_key::{RootKey, exchange};
 use crate::object_plane::{bucket_names, jobs, remote_stores, webhooks};
 use crate::recovery::mirror::Mirror;
 use crate::{https, local, memory, process};
@@ -67,6 +71,9 @@ pub fn serve(
 ) -> Result<()> {
     require_distinct_devices(&settings.storage.devices)?;
     let log = process::log();
+    if !settings.log.is_default() {
+        process::set_log_filter(&log, &settings.log);
+    }
     process::raise_file_limit();
     memory::fit(settings.storage.devices.len());
     memory::scale_default(
@@ -92,6 +99,7 @@ impl Process<'_> {
         let Process { settings, folder, log, recorder, transport } = self;
         let ObjectPlane { store, node, jobs, member, time, mirror, gate, witness } = plane;
         keep_time(&time, member.as_ref());
+        configure(&store, settings);
         let listeners = ClientListeners::bind(settings, &transport).await?;
         let mut endpoints = listeners.endpoints(settings, folder)?;
         endpoints.cluster = member.as_ref().map(|member| member.address);
@@ -113,6 +121,8 @@ impl Process<'_> {
             lifecycle: Lifecycle::new(settings, folder, store.clone()),
             health: Monitor::new(settings, folder, transport.tls.clone()),
             checkpoints: Default::default(),
+            reloader: Reloader::new(settings, log.clone())?,
+            root_key: RootKey::open(settings)?,
         });
         sources.serve_queries();
         let auditing = Auditing::start(settings, &store, &sources)?;
@@ -127,15 +137,14 @@ impl Process<'_> {
             transport,
         };
         let supervisor = Supervisor::new(environment, state, endpoints);
-        let proxy = listeners
-            .proxy
-            .map(|bound| Proxy::new(settings, bound, &store, supervisor.verifier(), sources.clone()));
-        let (proxy, hooks) = (proxy.transpose()?, webhooks::build(&settings.proxy.webhooks)?);
-        let remotes = remote_stores::build(settings)?;
-        configure(&store, settings);
+        let new_proxy = |bound| Proxy::new(settings, bound, &store, supervisor.verifier(), sources.clone());
+        let proxy = listeners.proxy.map(new_proxy).transpose()?;
+        let proxy = supervisor.add_dashboard(proxy, &listeners.control_plane)?;
+        let outbound = Outbound::new(settings, transfer_front(proxy.as_ref(), settings, &store))?;
+        let applier = bootstrap.applier(settings, proxy.is_some().then(|| outbound.front.clone()))?;
 
         let (stop, stopped) = watch::channel(false);
-        let serving = member.map(|member| member.serve(store.clone(), &sources.witness, stopped.clone()));
+        let serving = member.map(|member| member.serve(store.clone(), &sources.witness, stopped));
         let member = OptionFuture::from(serving).await.transpose()?;
         let server = Server {
             settings,
@@ -149,28 +158,24 @@ impl Process<'_> {
             gate,
             formed: Arc::default(),
             auditing,
+            applier,
         };
-        let is_first_start = register_unless_first_start(&server).await;
-        bucket_names::start(&server.store, settings.proxy.s3.bucket_names, server.member.is_some()).await?;
-        server.store.run_notifications(hooks, &settings.proxy.s3.region, &stopped);
-        transfer_front(proxy.as_ref(), settings, &server.store).run_transfers(remotes, &stopped);
-        serve_metrics(listeners.metrics, &server.sources);
+        let is_first_start = server.start(outbound, listeners.metrics).await?;
         server.run(proxy, listeners.control_plane, is_first_start, bootstrap, publish).await
     }
 }
 
-/// Returns whether this is a member's first start.
-async fn register_unless_first_start(server: &Server<'_>) -> bool {
-    let is_first_start = server.member.as_ref().is_some_and(Serving::is_first_start);
-    if !is_first_start {
-        server.register().await;
-    }
-    is_first_start
+/// The clients of webhooks and remotes. They are built before the node registers, because that can fail.
+struct Outbound {
+    front: Arc<S3Front>,
+    webhooks: Vec<Webhook>,
+    remotes: BTreeMap<String, Remote>,
 }
 
-fn serve_metrics(listener: Option<kodiak_listener::Listener>, sources: &Arc<Sources>) {
-    if let Some(listener) = listener {
-        tokio::spawn(metrics::serve(listener, sources.clone()));
+impl Outbound {
+    fn new(settings: &Settings, front: Arc<S3Front>) -> Result<Outbound> {
+        let webhooks = webhooks::build(&settings.proxy.webhooks)?;
+        Ok(Outbound { front, webhooks, remotes: remote_stores::build(settings)? })
     }
 }
 
@@ -234,9 +239,29 @@ struct Server<'a> {
     /// Notified once the node is not, or no longer, part of a cluster that is forming.
     formed: Arc<Notify>,
     auditing: Auditing,
+    applier: Applier,
 }
 
 impl Server<'_> {
+    /// Starts the background work, and returns whether this is a member's first start.
+    async fn start(&self, outbound: Outbound, metrics: Option<Listener>) -> Result<bool> {
+        let is_first_start = self.member.as_ref().is_some_and(Serving::is_first_start);
+        if !is_first_start {
+            self.register().await;
+        }
+
+        let s3 = &self.settings.proxy.s3;
+        let stopped = self.stop.subscribe();
+        bucket_names::start(&self.store, s3.bucket_names, self.member.is_some()).await?;
+        self.store.run_notifications(outbound.webhooks, &s3.region, &stopped);
+        outbound.front.run_transfers(outbound.remotes, &stopped);
+        self.sources.reloader.front.get_or_init(|| Arc::downgrade(&outbound.front));
+        if let Some(listener) = metrics {
+            tokio::spawn(metrics::serve(listener, self.sources.clone()));
+        }
+        Ok(is_first_start)
+    }
+
     /// Runs the object plane and the control plane until both have stopped.
     async fn run(
         self,
@@ -278,6 +303,7 @@ impl Server<'_> {
         publish: Publish<'_>,
     ) -> Result<()> {
         let signals = StopSignals::listen()?;
+        let hangups = signal(SignalKind::hangup())?;
         if !is_first_start {
             rejoin::start(&self.sources, &self.settings.cluster);
         }
@@ -292,8 +318,10 @@ impl Server<'_> {
                 self.register().await;
                 registered.notify_one();
             }
+            Box::pin(exchange::start(sources)).await;
             let obstacle = Box::pin(self.obstacle(bootstrap)).await?;
             crate::first_start::confirm(self.settings)?;
+            self.settings.layers.save_environment();
             serving = proxy.map(|proxy| {
                 tokio::spawn(serve_once_formed(proxy, self.formed.clone(), self.stop.subscribe()))
             });
@@ -302,7 +330,9 @@ impl Server<'_> {
             tokio::select! {
                 failed = self.keep_publishing(publish) => failed,
                 Err(error) = Box::pin(self.become_ready(bootstrap, obstacle)) => Err(error),
-                never = Box::pin(local::server::serve(commands, sources, &devices)) => Ok(never),
+                never = Box::pin(local::server::serve(commands, &self.sources, &devices)) => Ok(never),
+                never = Box::pin(exchange::run(sources)) => Ok(never),
+                never = Box::pin(reload::run(&self.sources, hangups, || devices.settings())) => Ok(never),
                 never = Box::pin(devices.supervise()) => Ok(never),
                 never = Box::pin(sources.losses.run()) => Ok(never),
             }
@@ -371,7 +401,10 @@ impl Server<'_> {
         {
             return Ok(Some("the cluster is still forming".into()));
         }
-        let obstacle = bootstrap.create_buckets(self.settings, &self.store).await?;
+        let obstacle = match self.applier.obstacle().await? {
+            None => bootstrap.create_buckets(self.settings, &self.store).await?,
+            obstacle => obstacle,
+        };
         self.formed.notify_one();
         Ok(obstacle)
     }
@@ -387,21 +420,27 @@ impl Server<'_> {
             obstacle = self.obstacle(bootstrap).await?;
         }
         self.sources.is_serving.store(true, Ordering::Relaxed);
+        self.applier.finish().await;
         Ok(())
     }
 
     /// Only the first failure to publish is an error: a full disk must not stop a node that serves.
     async fn keep_publishing(&self, publish: Publish<'_>) -> Result<Infallible> {
         let mut changes = self.supervisor.changes();
-        let endpoints = self.supervisor.endpoints();
+        let mut key_changes = self.sources.root_key.changes();
+        let current = || self.sources.root_key.publish(self.supervisor.endpoints());
+        let endpoints = current();
         publish(&endpoints)?;
         crate::systemd::notify_ready();
         let s3 = endpoints.s3.as_ref().map(|s3| s3.url.as_str());
         let swift = endpoints.swift.as_ref().map(|swift| swift.auth_url.as_str());
         tracing::info!(s3, swift, roles = %self.settings.roles, "serving");
         loop {
-            changes.changed().await?;
-            if let Err(error) = publish(&self.supervisor.endpoints()) {
+            tokio::select! {
+                changed = changes.changed() => changed?,
+                changed = key_changes.changed() => changed?,
+            }
+            if let Err(error) = publish(&current()) {
                 tracing::warn!("failed to publish the control plane's state: {error:#}");
             }
         }

@@ -75,7 +75,7 @@ def test_commands_trust_the_authority(tls_store):
 
 
 def test_a_store_without_tls_survives_sighup_and_says_how_to_enable_it(store):
-    hang_up(store, "ignoring SIGHUP")
+    hang_up(store, "reloaded the settings")
     assert send(store.endpoints["s3"]["url"] + "/healthcheck").status == 200
     done = subprocess.run([KODIAK, "up", "--tls", "--data", store.data], text=True, capture_output=True)
     assert done.returncode == 1 and "kodiak down" in done.stderr

@@ -1,13 +1,14 @@
-//! `kodiak config`: checks configurations.
+//! `kodiak config`: shows, checks and reloads the settings.
 
 mod listeners;
 mod services;
+mod show;
 mod storage;
 
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::layout::Shortfall;
@@ -18,9 +19,27 @@ Lists every problem that would stop the node from starting, and exits with 1 if 
 may be temporary, such as an unmounted disk, are warnings. The node may be running. No database, storage back
 end or other node is contacted.";
 
+const SHOW: &str = "Example: kodiak config | grep remote
+Without a subcommand, this prints each setting with its source, and hides secrets. Later sources win: kodiak.toml,
+kodiak.d/*.toml, the directories of KODIAK_CONFIG_DIRS, and variables such as KODIAK__PROXY__S3__REGION.";
+const RELOAD: &str = "Example: kodiak config reload
+Other changes need a restart, and are listed. If any setting is invalid, nothing changes. Run it on each node.";
+
 /// See `kodiak config --help`.
+#[derive(Args, Debug)]
+#[command(after_help = SHOW, args_conflicts_with_subcommands = true)]
+pub struct Config {
+    #[command(subcommand)]
+    command: Option<ConfigCommand>,
+    #[command(flatten)]
+    options: show::Options,
+}
+
 #[derive(Subcommand, Debug)]
-pub enum ConfigCommand {
+enum ConfigCommand {
+    /// Apply changed remotes, issuers, webhooks and the log level to the running node.
+    #[command(after_help = RELOAD)]
+    Reload(show::Options),
     /// Validate a configuration file, with its rings, devices, keys, listen addresses and services.
     #[command(after_help = CHECK)]
     Check {
@@ -47,8 +66,15 @@ impl Findings {
 }
 
 /// Runs the command.
-pub fn run(command: ConfigCommand) -> Result<()> {
-    let ConfigCommand::Check { file, data } = command;
+pub fn run(arguments: Config) -> Result<()> {
+    match arguments.command {
+        None => show::show(&arguments.options),
+        Some(ConfigCommand::Reload(options)) => show::reload(&options),
+        Some(ConfigCommand::Check { file, data }) => check(file, data),
+    }
+}
+
+fn check(file: Option<PathBuf>, data: Option<PathBuf>) -> Result<()> {
     let file = file.unwrap_or_else(|| data.unwrap_or_else(data::default_folder).join(data::CONFIG));
     let settings = Settings::load(&file)?;
     let mut findings = Findings::default();

@@ -152,6 +152,7 @@ pub fn run(command: DeviceCommand) -> Result<()> {
 fn predict_loss(device: &Named, force: bool) -> Result<Option<UnlistedLoss>> {
     let folder = folder(device.data.clone());
     let settings = Settings::load(&folder.join(data::CONFIG))?;
+    settings.layers.require_editable(&["storage.devices"])?;
     Ok(force.then(|| UnlistedLoss::predict(&folder, &settings, &device.name)).flatten())
 }
 
@@ -182,6 +183,10 @@ fn add(arguments: Add) -> Result<()> {
     let folder = folder(arguments.data);
     let device = DeviceSettings { name: arguments.name, path: std::path::absolute(arguments.path)? };
     let (slot, settings) = (devices::slot(&device), Settings::load(&folder.join(data::CONFIG))?);
+    settings.layers.require_editable(&["storage.devices"])?;
+    if settings.storage.devices.is_empty() {
+        settings.layers.require_editable(&["roles"])?;
+    }
     // The rings decide which names are valid.
     kodiak_ring::RingBuilder::new(data::PART_POWER, 1.0, 0, 0)?.add_device(kodiak_ring::NewDevice::new(
         1,

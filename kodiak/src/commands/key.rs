@@ -2,6 +2,7 @@
 
 mod check;
 mod explain;
+mod root;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
@@ -45,6 +46,9 @@ pub enum KeyCommand {
     /// List the Deny statements that match nobody, and the imported keys that a configured key hides.
     #[command(after_help = check::HELP)]
     Check(Common),
+    /// Show when the old root key pair ends, or end it earlier.
+    #[command(after_help = root::HELP)]
+    Root(root::Root),
 }
 
 /// The options of every `kodiak key` and `kodiak keyring credentials` command.
@@ -106,6 +110,7 @@ pub fn run(command: KeyCommand) -> Result<()> {
         KeyCommand::Create(arguments) => create(arguments),
         KeyCommand::List(common) => list(&common),
         KeyCommand::Explain(arguments) => explain::run(arguments),
+        KeyCommand::Root(arguments) => root::run(arguments),
         KeyCommand::Check(common) => check::run(&common),
         KeyCommand::Revoke { access_key, common } => {
             common.target.call(Method::DELETE, KEYS_ROUTE, &access_key, Vec::new())?;

@@ -15,7 +15,8 @@ use kodiak_node::config::settings::Settings;
 `roles` in the file selects what runs: proxy, storage, api and volume (default: all). A service runs if the
 file has its section, such as [identity] or [image].
 If the file is named kodiak.toml, other commands take its directory as --data. The directory may be read-only.
-SIGTERM or SIGINT stops the server and leaves guests running. SIGHUP reloads the TLS certificate.
+SIGTERM or SIGINT stops the server and leaves guests running.
+SIGHUP reloads the TLS certificate, remotes, issuers, webhooks and the log level.
 Logs go to standard error. Set KODIAK_LOG to filter them, for example KODIAK_LOG=debug.")]
 pub struct Run {
     /// Path to the configuration file.
@@ -25,6 +26,7 @@ pub struct Run {
 
 /// Serves until it is told to stop.
 pub fn run(arguments: Run) -> Result<()> {
+    kodiak_node::config::layers::ignore_saved_environment();
     let mut registrations = Vec::new();
     for folder in data_folders(&arguments.config)? {
         let Some(lock) = running::lock_unless_serving(&folder)? else {

@@ -1,6 +1,7 @@
 //! The admin API: the health of the store, for cloud administrators.
 
 mod nodes;
+pub mod signed;
 mod traffic;
 
 use std::collections::BTreeMap;
@@ -29,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 struct Admin {
     settings: Settings,
     sources: Arc<Sources>,
-    queue: Queue,
+    queue: Option<Queue>,
     traffic: Arc<traffic::History>,
 }
 
@@ -37,8 +38,12 @@ struct Admin {
 pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
     let (sources, traffic) = (wiring.sources.clone(), Arc::new(traffic::History::default()));
     wiring.tasks.spawn(traffic.clone().record(sources.recorder.clone(), wiring.stopped.clone()));
-    let admin =
-        Admin { settings: wiring.settings.clone(), sources, queue: wiring.control.queue.clone(), traffic };
+    let admin = Admin {
+        settings: wiring.settings.clone(),
+        sources,
+        queue: Some(wiring.control.queue.clone()),
+        traffic,
+    };
     let policy = Arc::new(Policy::new(POLICY, &BTreeMap::new())?);
     let gate = Gate { service: "admin", verifier: wiring.verifier.clone(), policy };
     let router = Routes::new()
@@ -61,7 +66,12 @@ async fn assess(State(admin): State<Arc<Admin>>) -> Result<Json<Assessment>> {
 }
 
 async fn keys(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<ConfiguredKey>>> {
+    let root = admin.sources.root_key.current();
     let keys = admin.settings.users.iter().map(|user| {
+        let user = root
+            .as_ref()
+            .filter(|root| root.account == user.account && root.name == user.name)
+            .unwrap_or(user);
         let mut key = ConfiguredKey::default();
         key.user = format!("{}:{}", user.account, user.name);
         key.access_keys = user.access_key.iter().chain([&key.user]).cloned().collect();
@@ -75,8 +85,11 @@ async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>> {
     let store = tokio::task::spawn_blocking(move || nodes::inspect(&inspected.settings, &inspected.sources));
     let store =
         store.await.map_err(Error::internal)?.map_err(|error| Error::internal(format!("{error:#}")))?;
-    let failed = admin.queue.dead_letters(MAX_FAILED_JOBS).await?.into_iter();
-    let failed = failed.map(|job| FailedJob {
+    let failed = match &admin.queue {
+        Some(queue) => queue.dead_letters(MAX_FAILED_JOBS).await?,
+        None => Vec::new(),
+    };
+    let failed = failed.into_iter().map(|job| FailedJob {
         id: job.id,
         task: job.task,
         error: job.error,

@@ -6,9 +6,10 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::Secret;
 use toml_edit::value;
 
-use super::{administrator, is_in_image, variables};
+use super::{administrator, formation, is_in_image, variables};
 use crate::config::data;
 use crate::config::settings::Settings;
+use crate::object_plane::root_key;
 use crate::output::complain;
 
 const MIN_SECRET: usize = 12;
@@ -70,6 +71,13 @@ impl Keys {
         }
         let mut settings = Settings::load(&folder.join(data::CONFIG))?;
         let index = administrator(&settings)?;
+        let editable =
+            settings.layers.require_editable(&["user.kodiak:admin.key", "user.kodiak:admin.access_key"]);
+        editable.context("the root key pair is set twice: remove KODIAK_SECRET_KEY, or the override")?;
+        // No client has seen the pair that a first start generates.
+        if !folder.join(crate::first_start::MARKER).exists() && !folder.join(formation::MARKER).exists() {
+            root_key::remember_configured(&settings)?;
+        }
         settings.users.remove(index);
         if let Some(other) = settings.users.iter().find(|user| user.access_key.as_ref() == Some(&self.access))
         {

@@ -10,6 +10,7 @@ use kodiak_volume::BackendSettings;
 
 use super::remote::Remote;
 use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
+use crate::config::layers::{RECOVERED, with_recovered};
 use crate::config::settings::{Settings, units};
 use crate::control_plane::descriptor::{SERVICES, member_address};
 use crate::control_plane::volume::SHARED_CAPACITY;
@@ -26,6 +27,9 @@ pub struct Origin {
 impl Origin {
     /// `changes` is a TOML file with the keys that differ from the kit's.
     pub fn open(mut kit: Kit, changes: Option<&Path>) -> Result<Origin> {
+        if let Some(overrides) = kit.files.remove(Path::new(RECOVERED)) {
+            kit.configuration = with_recovered(&kit.configuration, &overrides)?;
+        }
         if let Some(file) = changes {
             let read = || {
                 anyhow::Ok(

@@ -24,6 +24,7 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::elsewhere::Elsewhere;
 use kodiak_service::objects::Objects;
 use kodiak_service::vault::Vault;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::fs::File;
@@ -102,7 +103,9 @@ pub fn fingerprint(key: &[u8]) -> String {
 /// The bucket, as one cloud sees it.
 #[derive(Clone)]
 pub struct Remote {
-    objects: Arc<Elsewhere>,
+    /// Replaced when the settings are reloaded.
+    objects: Arc<Mutex<Arc<Elsewhere>>>,
+    pub(super) endpoint: reqwest::Url,
     pub vault: Arc<Vault>,
     /// `REMOTE/BUCKET`
     pub name: String,
@@ -113,6 +116,15 @@ pub struct Remote {
 impl Remote {
     pub fn open(settings: &Settings) -> Result<Remote> {
         Remote::with_keys(settings, |path| std::fs::read(path))
+    }
+
+    fn objects(&self) -> Arc<Elsewhere> {
+        self.objects.lock().clone()
+    }
+
+    pub(super) fn reconnect(&self, settings: &Settings) -> Result<()> {
+        *self.objects.lock() = Remote::open(settings)?.objects();
+        Ok(())
     }
 
     /// `read` returns the files that the settings name.
@@ -142,7 +154,8 @@ impl Remote {
         Ok(Remote {
             key: fingerprint(&text),
             store: fingerprint(&read(&settings.cluster.placement_key)?),
-            objects: Elsewhere::open_remote(&remote.bucket(&own.bucket))?.into(),
+            objects: Arc::new(Mutex::new(Elsewhere::open_remote(&remote.bucket(&own.bucket))?.into())),
+            endpoint: remote.url(&own.remote)?,
             vault: Vault::new(&key).into(),
             name: format!("{}/{}", own.remote, own.bucket),
         })
@@ -150,7 +163,7 @@ impl Remote {
 
     /// Known only after a write.
     pub fn is_versioned(&self) -> bool {
-        self.objects.is_versioned()
+        self.objects().is_versioned()
     }
 
     /// The series that this cloud writes with a database.
@@ -178,7 +191,7 @@ impl Remote {
     }
 
     async fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
-        self.objects.list(prefix, after, limit).await.map_err(|error| self.failed("list", error))
+        self.objects().list(prefix, after, limit).await.map_err(|error| self.failed("list", error))
     }
 
     fn failed(&self, verb: &str, error: Error) -> anyhow::Error {
@@ -254,14 +267,16 @@ impl Series {
         let (vault, purpose) = (self.remote.vault.clone(), name.clone());
         let encode = move || anyhow::Ok(vault.seal_bytes(&purpose, &zstd::bulk::compress(&bytes, 1)?)?);
         let object = Bytes::from(spawn_blocking(encode).await??);
-        let written = with_retries(|| self.remote.objects.put(&name, object.clone())).await;
+        let objects = self.remote.objects();
+        let written = with_retries(|| objects.put(&name, object.clone())).await;
         written.map_err(|error| self.remote.failed("write to", error))
     }
 
     /// `None` if the object is missing or damaged.
     pub async fn get(&self, name: &str, max_size: u64) -> Result<Option<Bytes>> {
         let (name, vault) = (format!("{}{name}", self.folder), self.remote.vault.clone());
-        let object = match with_retries(|| self.remote.objects.get(&name, 0..2 * max_size + 1024)).await {
+        let objects = self.remote.objects();
+        let object = match with_retries(|| objects.get(&name, 0..2 * max_size + 1024)).await {
             Err(Error::NotFound { .. }) => return Ok(None),
             object => object.map_err(|error| self.remote.failed("read from", error))?,
         };
@@ -270,7 +285,7 @@ impl Series {
     }
 
     pub async fn delete(&self, name: String) -> Result<()> {
-        let deleted = self.remote.objects.delete(&format!("{}{name}", self.folder)).await;
+        let deleted = self.remote.objects().delete(&format!("{}{name}", self.folder)).await;
         deleted.map_err(|error| self.remote.failed("delete from", error))
     }
 

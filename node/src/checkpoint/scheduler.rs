@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::remote::{Head, Remote, Series, VERSIONED};
-use crate::config::settings::CheckpointSettings;
+use crate::config::settings::{CheckpointSettings, Settings};
 use crate::control_plane::control::Control;
 use crate::control_plane::identity::OPENRC;
 use crate::control_plane::objects::Inside;
@@ -138,7 +138,7 @@ impl Checkpoints {
         let Some(settings) = all.checkpoint.clone() else { return Ok(None) };
         Ok(Some(Arc::new(Checkpoints {
             settings,
-            series: Remote::open(all)?.series(control.chunks.space()),
+            series: Remote::open(&environment.sources.reloader.settings())?.series(control.chunks.space()),
             node: all.cluster.node.clone(),
             folder: environment
                 .folder
@@ -230,6 +230,18 @@ impl Checkpoints {
         pins.renew().await?;
         self.save(&state).await?;
         outcome
+    }
+
+    /// Whether the remote still has the same endpoint. A running checkpoint must not be split between two stores.
+    pub(crate) fn can_reconnect(&self, settings: &Settings) -> bool {
+        let name = &self.settings.remote;
+        let endpoint = settings.proxy.remotes.get(name).and_then(|remote| remote.url(name).ok());
+        endpoint.as_ref() == Some(&self.series.remote.endpoint)
+    }
+
+    /// Uses the remote's new key and certificates from now on.
+    pub(crate) fn reconnect(&self, settings: &Settings) -> Result<()> {
+        self.series.remote.reconnect(settings)
     }
 
     /// Only the first node has the administrator's password, and any node may write the checkpoints.

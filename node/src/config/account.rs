@@ -5,6 +5,10 @@ use std::path::Path;
 
 /// The folder's owner, as `sudo -u` takes it, if the operator logs in as another user. Only the owner can enter it.
 pub fn other_owner(folder: &Path) -> Option<String> {
+    // The image has one user and no sudo, and Kubernetes leaves a volume's root to user 0.
+    if std::env::var_os("KODIAK_CONTAINER").is_some_and(|value| value == "1") {
+        return None;
+    }
     let owner = std::fs::metadata(folder).ok()?.uid();
     let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     describe(owner, sudo_caller().unwrap_or_else(|| rustix::process::geteuid().as_raw()), &passwd)

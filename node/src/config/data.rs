@@ -16,10 +16,14 @@ use rand::RngCore;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
+use crate::config::layers::Layers;
 use crate::config::settings::{ClusterSettings, LISTING_ROWS, MetricsSettings, ProxySettings, Settings};
+use crate::output::complain;
 
 /// The configuration in a data folder.
 pub const CONFIG: &str = "kodiak.toml";
+/// Says what `kodiak cluster start` is waiting for, while the folder has no configuration.
+pub const WAITING: &str = "waiting";
 /// The file with the key that places names.
 pub const PLACEMENT_KEY: &str = "placement.key";
 /// The file with the key that seals identity's secrets.
@@ -82,7 +86,7 @@ pub fn new_key() -> String {
 }
 
 /// Writes the configuration: afterwards the folder is one that is used.
-pub fn write_settings(data: &Path, settings: &Settings) -> Result<()> {
+pub fn write_settings(data: &Path, settings: &impl serde::Serialize) -> Result<()> {
     let text = toml::to_string_pretty(settings).context("cannot write the configuration")?;
     let text =
         format!("# Kodiak configuration, used by `kodiak up` and `kodiak run --config kodiak.toml`.\n{text}");
@@ -100,7 +104,13 @@ pub fn edit_settings(data: &Path, edit: impl FnOnce(&mut toml_edit::DocumentMut)
     let mut document: toml_edit::DocumentMut = text.parse().context("cannot parse kodiak.toml")?;
     edit(&mut document);
     let edited = document.to_string();
-    if edited == text { Ok(()) } else { write_secret(&file, edited.as_bytes()) }
+    if edited == text {
+        return Ok(());
+    }
+    if let Err(hidden) = Layers::read(&file)?.edited(&edited) {
+        complain(format_args!("Warning: {hidden:#}."));
+    }
+    write_secret(&file, edited.as_bytes())
 }
 
 /// A configuration with defaults for the rest; `addresses` are of the front door and of the metrics.
@@ -161,6 +171,9 @@ pub fn settings(
         compute: None,
         host: Default::default(),
         users,
+        admin_key: Default::default(),
+        log: Default::default(),
+        layers: Default::default(),
     }
 }
 

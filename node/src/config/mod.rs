@@ -7,6 +7,7 @@ pub mod data;
 pub mod endpoints;
 pub mod host_folder;
 pub mod key_file;
+pub mod layers;
 pub mod public_name;
 pub mod roles;
 pub mod running;

@@ -102,6 +102,8 @@ fn endpoints_of_read_only(folder: &Path) -> Option<Endpoints> {
     let settings = Settings::load(&folder.join(data::CONFIG)).ok()?;
     let mut endpoints = process(folder, &settings)?.endpoints;
     if let Some((s3, user)) = endpoints.s3.as_mut().zip(settings.users.first()) {
+        // The node may publish a newer root access key, whose secret is not in this configuration.
+        s3.access_key = user.access_key.clone().unwrap_or_else(|| format!("{}:{}", user.account, user.name));
         user.key.expose().clone_into(&mut s3.secret_key);
     }
     Some(Endpoints { data: Some(folder.to_owned()), ..endpoints })

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use kodiak_auth::{FixedUser, MAX_USER};
+use kodiak_auth::FixedUser;
 use kodiak_compute::ProcessRole;
-use kodiak_proxy::s3::S3Settings;
 use kodiak_proxy::server::ServerSettings;
 use kodiak_proxy::store::{
-    BucketNames, EncryptionSettings, LifecycleSettings, ReadAffinity, ReaperSettings, WriteAffinity,
+    EncryptionSettings, LifecycleSettings, ReadAffinity, ReaperSettings, WriteAffinity,
 };
 use kodiak_proxy::swift::SwiftSettings;
 use kodiak_service::chunks::ChunkSettings;
@@ -22,14 +22,18 @@ use kodiak_storage_api::{Mode, Protection, check_policy_name};
 use kodiak_storage_node::{IndexSettings, NodeSettings};
 use serde::{Deserialize, Serialize};
 
+use crate::config::layers::Layers;
 use crate::config::roles::{self, Role, Roles};
 
 pub use audit::AuditSettings;
 pub use checkpoint::CheckpointSettings;
 pub use issuer::IssuerSettings;
 pub use keystone_roles::RoleSettings;
+pub use log::LogSettings;
 pub use remote::RemoteSettings;
+pub use s3::S3Section;
 pub use tls::{ForwardingSettings, TlsSettings};
+pub use users::AdminKeySettings;
 pub use volume_defaults::{VolumeDefaults, VolumePlacement};
 pub use webhook::WebhookSettings;
 
@@ -38,10 +42,13 @@ mod checkpoint;
 pub mod host;
 mod issuer;
 mod keystone_roles;
+mod log;
 mod remote;
+mod s3;
 pub mod services;
 pub(super) mod tls;
 pub mod units;
+mod users;
 mod volume_defaults;
 mod webhook;
 mod website;
@@ -123,6 +130,15 @@ pub struct Settings {
     /// The users.
     #[serde(default, rename = "user")]
     pub users: Vec<FixedUser>,
+    /// How the key pair of `kodiak:admin` changes.
+    #[serde(default, skip_serializing_if = "AdminKeySettings::is_default")]
+    pub admin_key: AdminKeySettings,
+    /// What the server logs.
+    #[serde(default, skip_serializing_if = "LogSettings::is_default")]
+    pub log: LogSettings,
+    /// The files and variables that these values were read from.
+    #[serde(skip)]
+    pub layers: Arc<Layers>,
 }
 
 /// What the cluster is: rings of a store of one machine, or `folder` and `listen` of a member of several.
@@ -237,40 +253,6 @@ pub struct ProxySettings {
     pub listing_rows: u64,
 }
 
-/// `[proxy.s3]`: the keys of [`S3Settings`], and those that apply to the store.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct S3Section {
-    /// The region that buckets report.
-    pub region: String,
-    /// Refuses signatures and location constraints that name another region.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub check_region: bool,
-    /// Domains whose first label is a bucket.
-    pub domains: Vec<String>,
-    /// Not written by default, so that an older release can still read the file.
-    #[serde(skip_serializing_if = "is_per_account")]
-    pub bucket_names: BucketNames,
-}
-
-fn is_per_account(names: &BucketNames) -> bool {
-    *names == BucketNames::PerAccount
-}
-
-impl Default for S3Section {
-    fn default() -> S3Section {
-        let S3Settings { region, domains } = S3Settings::default();
-        S3Section { region, check_region: false, domains, bucket_names: BucketNames::default() }
-    }
-}
-
-impl S3Section {
-    /// The settings of the S3 front end.
-    pub fn front(&self) -> S3Settings {
-        S3Settings { region: self.region.clone(), domains: self.domains.clone() }
-    }
-}
-
 /// From so many rows on a listing is split, if nothing else is configured.
 pub const LISTING_ROWS: u64 = 1_000_000;
 
@@ -294,12 +276,14 @@ pub struct MetricsSettings {
 }
 
 impl Settings {
-    /// Reads and checks a file.
+    /// Reads and checks a file, with its drop-in files and variables.
     pub fn load(path: &Path) -> Result<Settings> {
-        let text =
-            std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let settings = units::parse(&text).with_context(|| format!("cannot parse {}", path.display()));
-        settings?.resolve(path.parent().unwrap_or(Path::new(".")))
+        if !path.exists()
+            && let Ok(reason) = std::fs::read_to_string(path.with_file_name(crate::config::data::WAITING))
+        {
+            bail!("this node is waiting to join its cluster: {reason}");
+        }
+        Layers::read(path)?.settings()?.resolve(path.parent().unwrap_or(Path::new(".")))
     }
 
     /// Makes relative paths start at `folder`, and checks the result.
@@ -360,7 +344,13 @@ impl Settings {
 
     /// Whether any service of the control plane has a section.
     pub fn has_services(&self) -> bool {
-        self.identity.is_some() || services::addresses(self).next().is_some()
+        let is_service = |name| name != "dashboard" || !self.has_key_dashboard();
+        self.identity.is_some() || services::addresses(self).any(|(name, _)| is_service(name))
+    }
+
+    /// Whether there is a dashboard without a Keystone. Its users log in with S3 keys, and it needs no database.
+    pub fn has_key_dashboard(&self) -> bool {
+        self.dashboard.is_some() && self.identity.is_none() && self.proxy.keystone.is_none()
     }
 
     /// Whether this process runs the volume back ends.
@@ -448,7 +438,7 @@ impl Settings {
         self.default_policy()?;
         let modes = self.cluster.mode.len();
         ensure!(modes <= rings, "cluster.mode has {modes} entries, but there are {rings} object rings");
-        if let Some((service, _)) = services::addresses(self).next() {
+        if let Some((service, _)) = services::addresses(self).find(|(name, _)| *name != "dashboard") {
             ensure!(
                 self.identity.is_some() || self.proxy.keystone.is_some(),
                 "[{service}] requires [identity] or [proxy.keystone]. Add one to the configuration"
@@ -478,28 +468,9 @@ impl Settings {
             ensure!(!seen.contains(&name), "duplicate name {policy} in proxy.swift.policies");
             seen.push(name);
         }
-        self.check_users()
-    }
-
-    fn check_users(&self) -> Result<()> {
-        for user in &self.users {
-            let whole = |name: &str| !name.is_empty() && !name.contains([':', '/', ',']);
-            if !whole(&user.account) || !whole(&user.name) {
-                bail!(
-                    "user {}:{}: account and name must not be empty or contain ':', '/' or ','",
-                    user.account,
-                    user.name
-                );
-            }
-            ensure!(!user.key.expose().is_empty(), "user {}:{} has no key", user.account, user.name);
-            ensure!(
-                user.account.len() + 1 + user.name.len() <= MAX_USER,
-                "user {}:{}: the combined name is longer than {MAX_USER} bytes",
-                user.account,
-                user.name
-            );
-        }
-        Ok(())
+        self.log.check()?;
+        self.admin_key.check()?;
+        users::check(&self.users)
     }
 }
 

@@ -66,7 +66,8 @@ impl Migration<'_> {
             database.close().await;
             return Ok(None);
         }
-        let new_config = with_url(config, url)?;
+        // A URL from a drop-in file or variable stays there.
+        let new_config = settings.database.url.is_none().then(|| with_url(config, url)).transpose()?;
         let mut source =
             Source::open(file).await.with_context(|| format!("cannot open {}", file.display()))?;
         self.check(&source).await?;
@@ -74,7 +75,9 @@ impl Migration<'_> {
 
         let pending = pending_file(settings);
         rename(file, &pending)?;
-        data::write_secret(config, new_config.as_bytes())?;
+        if let Some(text) = new_config {
+            data::write_secret(config, text.as_bytes())?;
+        }
         let is_active = target.activate(&source).await;
         let is_active = is_active.context("cannot activate the copy: run this command again")?;
         ensure!(is_active, "the copy disappeared from the PostgreSQL database: run this command again");

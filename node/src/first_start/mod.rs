@@ -19,7 +19,7 @@ use crate::config::settings::ClusterSettings;
 use crate::control_plane::descriptor::{NewService, SERVICES};
 use crate::layout::initial::{self, StorageOptions};
 pub use undo::FirstStart;
-pub(crate) use undo::confirm;
+pub(crate) use undo::{MARKER, confirm};
 
 /// Name of the one node in its rings.
 const NODE: &str = "local";

@@ -20,11 +20,11 @@ use crate::object_plane::standalone;
 use crate::operator;
 
 /// Exists from the beginning of a first start until the node accepts clients.
-const MARKER: &str = "first-start";
+pub(crate) const MARKER: &str = "first-start";
 /// What a start creates in the data directory, besides its devices, its lock and its log.
 const NAMES: [&str; 8] =
     [CONFIG, data::PLACEMENT_KEY, data::IDENTITY_KEY, "rings", "tls", "openrc", "clouds.yaml", "database.id"];
-const PREFIXES: [&str; 3] = ["control.db", "devices-", "positions-"];
+const PREFIXES: [&str; 4] = ["admin-keys", "control.db", "devices-", "positions-"];
 
 /// A first start that is in progress.
 pub struct FirstStart {

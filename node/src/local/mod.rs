@@ -52,6 +52,12 @@ pub enum Request {
     /// Changes the node and the configuration in this data folder. The result is the number of partitions that must
     /// move before the request is repeated, or 0 when it is done.
     Device(PathBuf, DeviceChange),
+    /// Applies changed settings. The result is [`crate::object_plane::reload::Changes`].
+    Reload,
+    /// Like [`Request::Reload`], but changes nothing.
+    PendingSettings,
+    /// The result is a [`crate::object_plane::root_key::Summary`].
+    RootKey(crate::object_plane::root_key::Order),
     /// Adds a command that has written to the database to the audit trail.
     Record { action: String, resource: String, has_failed: bool },
 }
@@ -131,7 +137,7 @@ pub fn ask_with_findings<T: DeserializeOwned>(
         Request::Status | Request::Survey(_) | Request::Facts | Request::Transfers | Request::Contents => {
             Some(STATUS_TIMEOUT)
         }
-        Request::Record { .. } => Some(RECORD_TIMEOUT),
+        Request::PendingSettings | Request::Record { .. } => Some(RECORD_TIMEOUT),
         _ => None,
     })?;
     writeln!(stream, "{}", serde_json::to_string(request)?).context(ENDED)?;

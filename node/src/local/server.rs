@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -17,7 +18,7 @@ use crate::audit;
 use crate::config::settings::Settings;
 use crate::metrics::Sources;
 use crate::object_plane::devices::Devices;
-use crate::object_plane::member;
+use crate::object_plane::{member, root_key};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_REQUEST: u64 = 64 << 10;
@@ -33,7 +34,11 @@ pub fn bind(settings: &Settings) -> Option<UnixListener> {
 }
 
 /// Serves the node's own user and root.
-pub async fn serve(listener: Option<UnixListener>, sources: &Sources, devices: &Devices<'_>) -> Infallible {
+pub async fn serve(
+    listener: Option<UnixListener>,
+    sources: &Arc<Sources>,
+    devices: &Devices<'_>,
+) -> Infallible {
     let Some(listener) = listener else { return std::future::pending().await };
     let (mut requests, allowed) = (FuturesUnordered::new(), [0, rustix::process::geteuid().as_raw()]);
     loop {
@@ -50,7 +55,7 @@ pub async fn serve(listener: Option<UnixListener>, sources: &Sources, devices: &
     }
 }
 
-async fn respond(mut stream: UnixStream, sources: &Sources, devices: &Devices<'_>) {
+async fn respond(mut stream: UnixStream, sources: &Arc<Sources>, devices: &Devices<'_>) {
     let result = perform(&mut stream, sources, devices).await;
     // A caller that has gone needs no response.
     let _ =
@@ -61,7 +66,7 @@ async fn send(stream: &mut UnixStream, line: Line<Value>) -> Result<()> {
     Ok(stream.write_all((serde_json::to_string(&line)? + "\n").as_bytes()).await?)
 }
 
-async fn perform(stream: &mut UnixStream, sources: &Sources, devices: &Devices<'_>) -> Result<Value> {
+async fn perform(stream: &mut UnixStream, sources: &Arc<Sources>, devices: &Devices<'_>) -> Result<Value> {
     let (mut line, uid) = (String::new(), stream.peer_cred()?.uid());
     BufReader::new((&mut *stream).take(MAX_REQUEST)).read_line(&mut line).await?;
     Ok(match serde_json::from_str(&line)? {
@@ -87,6 +92,22 @@ async fn perform(stream: &mut UnixStream, sources: &Sources, devices: &Devices<'
             audit::record_command(uid, ("CreateCheckpoint", String::new()), head.as_ref().map(|_| true))
                 .await;
             json!(head?)
+        }
+        Request::PendingSettings => json!(sources.pending_changes(devices.settings()).await?),
+        Request::Reload => {
+            let changes = sources.reload(devices.settings()).await;
+            audit::record_command(uid, ("ReloadSettings", String::new()), changes.as_ref().map(|_| true))
+                .await;
+            json!(changes?)
+        }
+        Request::RootKey(order) => {
+            let is_change = order.use_configured || order.end_old.is_some();
+            let summary = root_key::exchange::command(sources, order).await;
+            if is_change {
+                audit::record_command(uid, ("ChangeRootKey", String::new()), summary.as_ref().map(|_| true))
+                    .await;
+            }
+            json!(summary?)
         }
         Request::ConfirmClock => {
             sources.time.confirm();

@@ -1,17 +1,19 @@
 //! The OpenID Connect issuers whose tokens STS accepts.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use anyhow::{Result, anyhow, ensure};
 use async_trait::async_trait;
 use kodiak_identity::{Issuer, TokenError};
 use kodiak_proxy::s3::{Issuers, WebTokenError};
+use parking_lot::RwLock;
 use serde_json::{Map, Value};
 
 use crate::config::settings::IssuerSettings;
 
 /// The configured issuers, by their URLs without a trailing slash.
-pub struct AllowedIssuers(BTreeMap<String, Allowed>);
+pub struct AllowedIssuers(RwLock<BTreeMap<String, Arc<Allowed>>>);
 
 struct Allowed {
     issuer: Issuer,
@@ -35,15 +37,19 @@ pub fn build(sections: &BTreeMap<String, IssuerSettings>) -> Result<AllowedIssue
             );
         }
         let entry = Allowed { issuer, accounts: accounts.clone() };
-        let is_new = allowed.insert(url.trim_end_matches('/').to_owned(), entry).is_none();
+        let is_new = allowed.insert(url.trim_end_matches('/').to_owned(), Arc::new(entry)).is_none();
         ensure!(is_new, "proxy.issuer.{name}: another section has the URL {url}. Merge them");
     }
-    Ok(AllowedIssuers(allowed))
+    Ok(AllowedIssuers(RwLock::new(allowed)))
 }
 
 impl AllowedIssuers {
-    fn get(&self, url: &str) -> Option<&Allowed> {
-        self.0.get(url.trim_end_matches('/'))
+    pub(crate) fn replace(&self, new: AllowedIssuers) {
+        *self.0.write() = new.0.into_inner();
+    }
+
+    fn get(&self, url: &str) -> Option<Arc<Allowed>> {
+        self.0.read().get(url.trim_end_matches('/')).cloned()
     }
 }
 

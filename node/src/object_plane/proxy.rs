@@ -17,16 +17,17 @@ use tokio::sync::watch;
 use crate::config::endpoints::{S3, Swift};
 use crate::config::public_name::published;
 use crate::config::settings::Settings;
+use crate::control_plane::dashboard::by_key::KeyDashboard;
 use crate::metrics::{Sources, why_no_traffic};
-use crate::object_plane::issuers;
 use crate::object_plane::placement::key_bytes;
 use crate::object_plane::users::{Users, admin_account};
 
 /// A proxy that is ready to accept connections.
 pub struct Proxy {
-    listener: Listener,
+    pub(crate) listener: Listener,
+    pub(crate) dashboard: Option<KeyDashboard>,
     swift: Arc<SwiftFront>,
-    s3: Arc<S3Front>,
+    pub(crate) s3: Arc<S3Front>,
     server: ServerSettings,
 }
 
@@ -40,10 +41,8 @@ impl Proxy {
         sources: Arc<Sources>,
     ) -> Result<Proxy> {
         let (proxy, key) = (&settings.proxy, key_bytes(settings)?);
-        let life = TokenLife(Duration::from_secs(proxy.token_life));
         let users = Arc::new(Users {
-            fixed: FixedUsers::new(&settings.users, life, &ClusterSecret::new(key))
-                .with_clock(crate::clock::now),
+            fixed: sources.root_key.clone(),
             keystone,
             roles: proxy.roles.clone(),
             admin_account: admin_account(settings),
@@ -53,20 +52,25 @@ impl Proxy {
         let s3 = S3Front::new(store.clone(), users, proxy.s3.front());
         s3.enable_limited_keys(&key);
         s3.reserve_access_keys(settings.users.iter().filter_map(|user| user.access_key.clone()).collect());
-        s3.trust_issuers(Arc::new(issuers::build(&proxy.issuers)?));
+        s3.trust_issuers(sources.reloader.issuers.clone());
         s3.serve_websites(proxy.website.front());
         s3.serve_website_hosts(proxy.website.hosts.clone());
         s3.serve_health(sources);
         if !proxy.s3.check_region {
             s3.accept_any_region();
         }
-        Ok(Proxy { listener, swift, s3, server: proxy.server.clone() })
+        Ok(Proxy { listener, dashboard: None, swift, s3, server: proxy.server.clone() })
     }
 
     /// Serves until `stopped` changes, then drains the connections.
     pub async fn serve(self, stopped: watch::Receiver<bool>) {
-        server::serve_on(self.listener, Fronts { swift: self.swift, s3: self.s3 }, self.server, stopped)
-            .await;
+        let fronts = Fronts { swift: self.swift, s3: self.s3 };
+        let Some(dashboard) = self.dashboard else {
+            return server::serve_on(self.listener, fronts, self.server, stopped).await;
+        };
+        let stop = watch::Sender::new(false);
+        let proxy = server::serve_on(self.listener, fronts, self.server, stop.subscribe());
+        tokio::join!(proxy, dashboard.serve(stopped, &stop));
     }
 }
 
@@ -94,7 +98,7 @@ impl HealthCheck for Sources {
     }
 
     fn is_stopping(&self) -> bool {
-        self.lifecycle.is_stopping()
+        self.lifecycle.is_stopping() || self.membership.as_deref().is_some_and(crate::lifecycle::is_leaving)
     }
 }
 

@@ -11,6 +11,7 @@ use kodiak_auth::{FixedUser, Secret};
 use serde::{Deserialize, Serialize};
 
 use super::template::Template;
+use crate::config::layers::inherited::Overridden;
 use crate::config::settings::Settings;
 use crate::config::{data, key_file};
 use crate::control_plane::descriptor::port_or_free;
@@ -159,6 +160,11 @@ impl Shared {
         (self.identity, self.is_declined) = (None, true);
         self.template.iter_mut().for_each(Template::remove_control_plane);
         self
+    }
+
+    /// The keys that the sender has from drop-in files and variables.
+    pub fn overridden(&self) -> Vec<Overridden> {
+        self.template.iter().flat_map(|template| template.overridden.clone()).collect()
     }
 
     /// What the operator of a new member has to know about these settings.

@@ -12,7 +12,8 @@ use kodiak_storage_node::repair::RepairSettings;
 use serde::{Deserialize, Serialize};
 
 use crate::config::key_file;
-use crate::config::settings::{ForwardingSettings, ProxySettings, Settings};
+use crate::config::layers::inherited::{Overridden, has_own_root_key};
+use crate::config::settings::{AdminKeySettings, ForwardingSettings, ProxySettings, Settings};
 use crate::control_plane::descriptor::{SERVICES, member_address};
 use crate::control_plane::volume;
 
@@ -32,6 +33,10 @@ pub struct Template {
     #[serde(default)]
     audit: crate::config::settings::AuditSettings,
     control_plane: Option<ControlPlane>,
+    #[serde(default)]
+    admin_key: AdminKeySettings,
+    #[serde(default)]
+    pub overridden: Vec<Overridden>,
 }
 
 /// Compute and network are missing because they run on one node only.
@@ -73,6 +78,8 @@ impl Template {
             repair: settings.storage.repair.clone(),
             audit: settings.audit.clone(),
             control_plane,
+            admin_key: settings.admin_key.clone(),
+            overridden: settings.layers.overridden(),
         };
         let (mut files, mut required) = (BTreeMap::new(), identity_files(settings));
         for (name, path) in template.named_files() {
@@ -151,7 +158,10 @@ impl Template {
 
     /// Adds them to the configuration of a new member, and writes the files that they name.
     pub fn adopt(mut self, folder: &Path, settings: &mut Settings) -> Result<()> {
-        let files = std::mem::take(&mut self.files);
+        let mut files = std::mem::take(&mut self.files);
+        if has_own_root_key(folder, &self.overridden)? {
+            files.remove("root.key");
+        }
         for (name, path) in self.named_files() {
             if let Some(text) = files.get(&name) {
                 key_file::adopt(&folder.join(&name), text.expose())?;
@@ -164,6 +174,7 @@ impl Template {
         (proxy.read_affinity, proxy.write_affinity) = (own.read_affinity, own.write_affinity);
         (settings.forwarding, settings.storage.repair) = (self.forwarding, self.repair);
         settings.audit = self.audit;
+        settings.admin_key = self.admin_key;
         let Some(plane) = self.control_plane else { return Ok(()) };
         settings.database.url = Some(plane.database);
         (settings.queue, settings.chunks) = (plane.queue, plane.chunks);

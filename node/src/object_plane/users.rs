@@ -5,12 +5,11 @@ mod projects;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kodiak_auth::{
-    AuthError, Authenticator, Credential, FixedUsers, Login, Member, Principal, Request, Secret,
-};
+use kodiak_auth::{AuthError, Authenticator, Credential, Login, Member, Principal, Request, Secret};
 use kodiak_service::Error;
 use kodiak_service::context::{Asker, Scope, Verifier};
 
+use super::root_key::RootKey;
 use crate::config::settings::{RoleSettings, Settings};
 
 /// Names are unique in this domain, so access lists may have them.
@@ -21,7 +20,7 @@ const SERVICE_TYPE: &str = "object-store";
 /// An [`Authenticator`] over both. Only the users of the configuration log in here; Keystone's bring its tokens and keys.
 pub struct Users {
     /// Those of the configuration.
-    pub fixed: FixedUsers,
+    pub fixed: Arc<RootKey>,
     /// Who knows Keystone's users, if there is one.
     pub keystone: Option<Arc<dyn Verifier>>,
     /// What these may do.
@@ -122,6 +121,10 @@ impl Authenticator for Users {
             }
             (answer, _) => answer,
         }
+    }
+
+    async fn old_secrets(&self, access_key: &str) -> Vec<Secret> {
+        self.fixed.old_secrets(access_key).await
     }
 
     async fn is_suspended(&self, account: &str) -> Result<bool, AuthError> {

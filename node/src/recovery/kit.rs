@@ -14,8 +14,10 @@ use toml_edit::{DocumentMut, Formatted, value};
 use super::cipher;
 use crate::config::data::{self, CONFIG, IDENTITY_KEY, PLACEMENT_KEY};
 use crate::config::endpoints::shell_word;
+use crate::config::layers::{Layers, RECOVERED};
 use crate::config::settings::Settings;
 use crate::control_plane::identity::OPENRC;
+use crate::object_plane::root_key;
 
 /// Holds the fingerprint of the last kit.
 const RECEIPT: &str = "recovery-kit.sha256";
@@ -78,12 +80,15 @@ impl Kit {
     /// Reads the keys and the configuration of a data folder.
     pub fn collect(folder: &Path, settings: &Settings) -> Result<Kit> {
         let mut document: DocumentMut = String::from_utf8(read(&folder.join(CONFIG))?)?.parse()?;
-        let cluster =
-            document["cluster"].as_table_like_mut().context("the configuration has no [cluster]")?;
+        let cluster = document["cluster"]
+            .or_insert(toml_edit::table())
+            .as_table_like_mut()
+            .context("the configuration has no [cluster]")?;
         for key in ["account_ring", "container_ring", "object_rings"] {
             cluster.remove(key);
         }
         cluster.insert("placement_key", value(PLACEMENT_KEY));
+        cluster.insert("node", value(&settings.cluster.node));
         let mut found =
             BTreeMap::from([(PathBuf::from(PLACEMENT_KEY), settings.cluster.placement_key.clone())]);
         if let Some(home) = &settings.cluster.folder {
@@ -97,12 +102,23 @@ impl Kit {
             document["identity"]["master_key"] = value(IDENTITY_KEY);
             found.insert(IDENTITY_KEY.into(), identity.master_key.clone());
         }
+        let key_pairs = settings.state_file(root_key::FILE);
+        if key_pairs.exists() {
+            let home = if settings.cluster.folder.is_some() { HOME } else { "" };
+            found.insert(Path::new(home).join(root_key::FILE), key_pairs);
+        }
         let credentials = [OPENRC, "clouds.yaml"].map(|name| (name.into(), folder.join(name)));
         found.extend(credentials.into_iter().filter(|(_, source)| source.exists()));
         let mut references = References { folder, database: data::resolve(&settings.database.file), found };
         references.visit_document_mut(&mut document);
+        let mut overrides: DocumentMut = settings.layers.overrides_for_kit().to_string().parse()?;
+        references.visit_document_mut(&mut overrides);
         let files = references.found.into_iter().map(|(name, source)| Ok((name, read(&source)?)));
-        Ok(Kit { configuration: document.to_string(), files: files.collect::<Result<_>>()? })
+        let mut files: BTreeMap<PathBuf, Vec<u8>> = files.collect::<Result<_>>()?;
+        if !overrides.is_empty() {
+            files.insert(RECOVERED.into(), overrides.to_string().into_bytes());
+        }
+        Ok(Kit { configuration: document.to_string(), files })
     }
 
     pub fn save(&self, file: &Path, passphrase: &str) -> Result<()> {
@@ -126,9 +142,18 @@ impl Kit {
 
 /// Changes with a key or a setting, but not with the devices, comments or a renewed certificate.
 pub fn fingerprint(folder: &Path, settings: &Settings) -> Result<String> {
-    let mut table: toml::Table = toml::from_slice(&read(&folder.join(CONFIG))?)?;
+    let mut table = Layers::read(&folder.join(CONFIG))?.table();
+    table.remove("log");
     if let Some(storage) = table.get_mut("storage").and_then(toml::Value::as_table_mut) {
         storage.remove("devices");
+    }
+    // A container's addresses change at every start.
+    if crate::bootstrap::is_in_image()
+        && settings.cluster.folder.is_some()
+        && let Some(cluster) = table.get_mut("cluster").and_then(toml::Value::as_table_mut)
+    {
+        cluster.remove("listen");
+        cluster.remove("peers");
     }
     let mut digest = Sha256::new_with_prefix(table.to_string());
     let keys = [&settings.cluster.placement_key].into_iter().chain(&settings.proxy.encryption.root_key);

@@ -11,8 +11,10 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Table, value};
 use super::kit::{HOME, Kit};
 use super::mirror::{NodeState, disk_list};
 use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
+use crate::config::layers::{FOLDERS, RECOVERED};
 use crate::config::settings::Settings;
 use crate::object_plane::standalone;
+use crate::output::say;
 
 /// The configuration until the folder is complete.
 pub const DRAFT: &str = "kodiak.toml.restoring";
@@ -37,6 +39,7 @@ pub fn rebuild(folder: &Path, kit: &Kit, paths: &[PathBuf]) -> Result<Vec<String
         );
     }
     let mut files = kit.files.clone();
+    let note = place_overrides(folder, &mut files);
     match &state.register {
         Some(register) => _ = files.insert(Path::new(HOME).join("register"), register.clone()),
         None => files.extend(configure_rings(&mut document, &state)?),
@@ -66,7 +69,23 @@ pub fn rebuild(folder: &Path, kit: &Kit, paths: &[PathBuf]) -> Result<Vec<String
     }
     data::write_secret(&folder.join(CONFIG), document.to_string().as_bytes())?;
     std::fs::remove_file(folder.join(DRAFT))?;
+    if let Some(note) = note {
+        say!("{note}");
+    }
     Ok(missing.into_iter().map(|slot| slot.device).collect())
+}
+
+/// Where the overrides are supplied again, the kit's must stay off: they would bring back a removed user or issuer.
+fn place_overrides(folder: &Path, files: &mut BTreeMap<PathBuf, Vec<u8>>) -> Option<String> {
+    let content = files.remove(Path::new(RECOVERED))?;
+    let (name, advice) = if std::env::var_os(FOLDERS).is_some_and(|list| !list.is_empty()) {
+        (format!("{RECOVERED}.disabled"), format!("It is not read, because {FOLDERS} is set."))
+    } else {
+        (RECOVERED.to_owned(), "Delete it if you supply them again.".to_owned())
+    };
+    let path = folder.join(&name);
+    files.insert(name.into(), content);
+    Some(format!("The settings from drop-in files and variables are in {}. {advice}", path.display()))
 }
 
 fn identify(paths: &[PathBuf], node: &str) -> Result<Disks> {

@@ -10,6 +10,7 @@ use kodiak_auth::Secret;
 use kodiak_cluster::map::check_name;
 use kodiak_cluster::message::{CallError, Welcome};
 use kodiak_cluster::{Change, Credentials, Home, JoinToken, NodeKey, Request, Response, call, message, tls};
+use kodiak_node::config::layers::inherited;
 use kodiak_node::config::roles::{Role, Roles};
 use kodiak_node::config::{data, key_file};
 use kodiak_node::object_plane::shared::Shared;
@@ -146,16 +147,17 @@ fn join(arguments: Join) -> Result<Roles> {
     }));
     let (welcome, shared) = ask_members(&token, &request, &roles)?;
     let shared = if roles.is_storage_only() { shared.without_control_plane() } else { shared };
-    let notes = shared.notes();
-    let mut settings = machine.settings(&node);
+    let mut notes = shared.notes();
+    let overridden = shared.overridden();
+    let mut local = machine.settings(&node);
+    local.roles = roles;
+    local.proxy.public_url = proxy_url.map(|url| url.trim_end_matches('/').to_owned());
+    let mut settings = local.clone();
     // These checks need the cluster's settings, which only an admitted node receives.
     let configure = || {
         key_file::adopt(&folder.join(data::PLACEMENT_KEY), &shared.placement_key)?;
         shared.adopt(&folder, machine.listen, &mut settings)?;
-        settings.roles = roles;
-        if let Some(url) = proxy_url {
-            settings.proxy.public_url = Some(url.trim_end_matches('/').to_owned());
-        }
+        settings.proxy.public_url = local.proxy.public_url.clone().or(settings.proxy.public_url.take());
         ensure!(
             settings.roles.is_all() || settings.has_services() || !needs_control_plane(&settings.roles),
             "the api and volume roles require a cluster whose control plane is on PostgreSQL. Run this command again \
@@ -169,7 +171,7 @@ fn join(arguments: Join) -> Result<Roles> {
         Err(why) => anyhow!("{error:#}\n{node} stays registered ({why:#}). Repeat the join, or run `kodiak node remove {node}`"),
     })?;
     let map = home.settle(&welcome)?;
-    data::write_settings(&folder, &settings)?;
+    notes.extend(inherited::write(&folder, &local, &settings, &overridden)?);
     drop(lock);
     say!("{node} is a member of cluster {}, map {}.", map.cluster, map.epoch);
     kodiak_node::layout::disks::warn_if_shared(&machine.slots());

@@ -37,7 +37,7 @@ fn addresses(settings: &Settings) -> Vec<(String, SocketAddr)> {
         ("cluster.listen".to_owned(), settings.cluster.listen),
         ("compute.hosts.listen".to_owned(), settings.gateway_address()),
     ];
-    if settings.roles.has(Role::Api) {
+    if settings.roles.has(Role::Api) || settings.has_key_dashboard() {
         all.push(("identity.listen".to_owned(), settings.identity.as_ref().map(|own| own.listen)));
         let services = descriptor::served(settings);
         all.extend(services.map(|(service, own)| (format!("{}.listen", service.name), Some(own.listen))));

@@ -14,6 +14,10 @@ use super::Findings;
 
 pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     check_proxy(settings, findings);
+    if let Some(dashboard) = settings.dashboard.as_ref().filter(|_| settings.has_key_dashboard()) {
+        findings.record(dashboard.check().map_err(anyhow::Error::msg));
+        findings.record(kodiak_node::control_plane::dashboard::sso_providers(settings));
+    }
     if !settings.has_services() {
         return;
     }

@@ -4,7 +4,7 @@
 //! document, where every value keeps its position in the file, and then deserializes it.
 
 mod address;
-pub(super) mod keys;
+pub(crate) mod keys;
 mod quantity;
 mod source;
 #[cfg(test)]
@@ -19,8 +19,9 @@ use toml::de::{DeTable, DeValue, Deserializer};
 
 pub use address::resolve;
 use keys::Kind;
-use source::Source;
+use source::{Locate, Source};
 
+use crate::config::layers::entries::Key;
 use crate::config::settings::Settings;
 
 /// The TOML text of each converted value, by the offset of the value that it replaces.
@@ -36,11 +37,29 @@ pub fn seconds(text: &str) -> Result<i64> {
 /// An error names the line and the key. It quotes only sizes, durations and addresses, since other values may be
 /// secrets.
 pub fn parse(text: &str) -> Result<Settings> {
+    parse_merged(text, None)
+}
+
+/// Checks only the syntax. Returns the values, and the line of each key.
+pub(crate) fn parse_table(text: &str) -> Result<(toml::Table, BTreeMap<Key, usize>)> {
+    let (document, source) = parse_syntax(text, None)?;
+    let table =
+        toml::Table::deserialize(Deserializer::from(document)).map_err(|error| source.value_error(&error))?;
+    Ok((table, source.lines()))
+}
+
+fn parse_syntax<'a>(text: &'a str, locate: Locate<'a>) -> Result<(Spanned<DeTable<'a>>, Source<'a>)> {
     let (document, syntax_errors) = DeTable::parse_recoverable(text);
-    let source = Source::new(text, document.get_ref());
+    let source = Source::new(text, document.get_ref(), locate);
     if let Some(error) = syntax_errors.first() {
         return Err(source.syntax_error(error));
     }
+    Ok((document, source))
+}
+
+/// Like [`parse`], for a text that was merged from several sources.
+pub(crate) fn parse_merged<'a>(text: &'a str, locate: Locate<'a>) -> Result<Settings> {
+    let (document, source) = parse_syntax(text, locate)?;
     let mut literals = Literals::new();
     for entry in source.entries() {
         let (Some(kind), Some(string)) = (entry.kind, &entry.string) else { continue };

@@ -178,6 +178,11 @@ fn initialize_addition(folder: &Path, settings: &Settings, new: &Slot) -> Result
 }
 
 impl Devices<'_> {
+    /// The settings with the present devices and policies. `None` during a change.
+    pub(crate) fn settings(&self) -> Option<Box<Settings>> {
+        Some(Box::new(self.current.try_lock().ok()?.settings.clone()))
+    }
+
     /// Returns the number of partitions that must move before the request is repeated, or 0 when it is done.
     pub async fn change(&self, folder: PathBuf, change: DeviceChange) -> Result<usize> {
         let current = &mut *self.current.lock().await;

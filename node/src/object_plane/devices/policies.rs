@@ -12,7 +12,8 @@ use toml_edit::{Item, value};
 
 use super::{Current, Devices};
 use crate::config::data;
-use crate::config::settings::{Settings, units};
+use crate::config::layers::{Layers, POLICY_KEYS};
+use crate::config::settings::Settings;
 use crate::object_plane::placement::placement;
 use crate::object_plane::ring_files::{self, RingFile};
 
@@ -152,7 +153,8 @@ fn configure(folder: &Path, running: &Settings, new: &NewPolicy, file: &RingFile
         settings
     };
     // Parsed again, to keep the paths as they were written.
-    let written = units::parse(&std::fs::read_to_string(folder.join(data::CONFIG))?)?;
+    let written = Layers::read(&folder.join(data::CONFIG))?.settings()?;
+    written.layers.require_editable(POLICY_KEYS)?;
     let Settings { cluster, proxy, .. } = extend(written, file.path.strip_prefix(folder)?);
     let keys = [
         ("object_rings", item(&cluster.object_rings)?),

@@ -1,5 +1,6 @@
 //! Request signatures, versions 2 and 4.
 
+pub(super) mod caller;
 mod canonical;
 pub(super) mod chunked;
 pub(super) mod client;
@@ -112,7 +113,9 @@ impl S3Front {
             presigned::merge_v2(parts, query)?;
             let host = header(&parts.headers, "host").unwrap_or("");
             let bucket = call::bucket_of_host(host, &self.settings.domains);
-            claim.verify(parts, query, bucket.as_deref(), (&secret, self.store.now()))?;
+            let verify =
+                |secret: &Secret| claim.verify(parts, query, bucket.as_deref(), (secret, self.store.now()));
+            self.verify_with(&claim.access_key, secret, verify).await?;
             let place = if claim.is_presigned() { SignaturePlace::Query } else { SignaturePlace::Header };
             let signature = Signature { v4: false, place, signed_at: None };
             let sender = Sender::of(holder, Some(signature));
@@ -120,7 +123,8 @@ impl S3Front {
         } else if let Some(claim) = Claim::parse(parts, query)? {
             let (secret, holder) = self.key_holder(&claim.access_key, session_token(parts, query)).await?;
             let now = (self.required_region(), self.store.now());
-            let verified = claim.verify(parts, &secret, &self.keys, now)?;
+            let verify = |secret: &Secret| claim.verify(parts, secret, &self.keys, now);
+            let (_, verified) = self.verify_with(&claim.access_key, secret, verify).await?;
             let merged = presigned::merge_v4(parts, query)?;
             let payload = match claim.payload {
                 Payload::Unsigned if merged => sigv4::optional_payload(parts)?,
@@ -136,6 +140,23 @@ impl S3Front {
         };
         sender.name_in_access_log();
         Ok(sender)
+    }
+
+    /// Tries the key's current secret, and then its old ones that are still valid. Returns the one that fits.
+    pub(super) async fn verify_with<T>(
+        &self,
+        access_key: &str,
+        secret: Secret,
+        verify: impl Fn(&Secret) -> Result<T, S3Error>,
+    ) -> Result<(Secret, T), S3Error> {
+        let error = match verify(&secret) {
+            Ok(verified) => return Ok((secret, verified)),
+            Err(error) => error,
+        };
+        let old = self.authenticator.old_secrets(access_key).await;
+        old.into_iter()
+            .find_map(|secret| verify(&secret).ok().map(|verified| (secret, verified)))
+            .ok_or(error)
     }
 
     async fn token_holder(&self, token: &str, method: &str) -> Result<Principal, S3Error> {

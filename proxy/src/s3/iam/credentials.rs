@@ -205,9 +205,12 @@ impl S3Front {
         let keys = self.keys_of(&claims.key_version).await?;
         match &claims.origin {
             Origin::Key(access_key, fingerprint) => match self.long_term_key(access_key).await {
-                Ok((secret, holder))
-                    if keys.tokens.fingerprint(&secret, &holder.principal) == *fingerprint =>
-                {
+                Ok((secret, holder)) => {
+                    let verify = |secret: &Secret| {
+                        let is_same = keys.tokens.fingerprint(secret, &holder.principal) == *fingerprint;
+                        is_same.then_some(()).ok_or_else(|| revoked("access key"))
+                    };
+                    self.verify_with(access_key, secret, verify).await?;
                     Ok(holder)
                 }
                 Err(error) if error.status.is_server_error() => Err(error),

@@ -26,6 +26,7 @@ use async_trait::async_trait;
 use http::{Request, Response};
 use kodiak_auth::Secret;
 use kodiak_storage_api::Clock;
+use parking_lot::RwLock;
 use quick_cache::sync::Cache;
 use tokio::sync::watch;
 
@@ -119,13 +120,21 @@ impl Remote {
 }
 
 pub(super) struct Registry {
-    remotes: BTreeMap<String, Arc<Remote>>,
+    remotes: RwLock<BTreeMap<String, Arc<Remote>>>,
     /// Weak, because the front's store holds the registry.
     front: Weak<S3Front>,
     clock: Arc<Clock>,
 }
 
+fn shared(remotes: BTreeMap<String, Remote>) -> BTreeMap<String, Arc<Remote>> {
+    remotes.into_iter().map(|(name, remote)| (name, Arc::new(remote))).collect()
+}
+
 impl Registry {
+    fn get(&self, name: &str) -> Option<Arc<Remote>> {
+        self.remotes.read().get(name).cloned()
+    }
+
     fn client(&self, account: &str, name: Option<&str>) -> Result<Client> {
         let remote = match name {
             Some(name) => self.permitted(account, name)?,
@@ -139,13 +148,13 @@ impl Registry {
 
     fn permitted(&self, account: &str, name: &str) -> Result<Arc<Remote>> {
         let section = format!("[proxy.remote.{}]", name.escape_debug());
-        match self.remotes.get(name) {
-            Some(remote) if remote.accounts.iter().any(|it| it == account || it == "*") => Ok(remote.clone()),
+        match self.get(name) {
+            Some(remote) if remote.accounts.iter().any(|it| it == account || it == "*") => Ok(remote),
             Some(_) => Err(TransferError::Rejected(format!(
                 "the account may not use the remote {name:?}: add accounts = [{account:?}] to {section} on every node"
             ))),
             None => Err(TransferError::Rejected(format!(
-                "there is no remote {name:?}: add {section} to kodiak.toml on every node, and restart"
+                "there is no remote {name:?}: add {section} to kodiak.toml on every node, and run `kodiak config reload`"
             ))),
         }
     }
@@ -166,12 +175,12 @@ impl Remotes for Registry {
     }
 
     fn is_same_store(&self, first: &Address, second: &Address) -> bool {
-        let [first, second] = [first, second].map(|address| self.remotes.get(address.remote.as_ref()?));
+        let [first, second] = [first, second].map(|address| self.get(address.remote.as_ref()?));
         first.zip(second).is_some_and(|(first, second)| first.host == second.host)
     }
 
     fn max_backlog(&self, address: &Address) -> u64 {
-        let remote = address.remote.as_ref().and_then(|name| self.remotes.get(name));
+        let remote = address.remote.as_ref().and_then(|name| self.get(name));
         remote.map_or(Remote::DEFAULT_BACKLOG, |remote| remote.max_backlog)
     }
 }
@@ -180,7 +189,7 @@ impl S3Front {
     /// Installs the remotes by name, and runs imports and replication until `stop` changes. Call it once before
     /// serving, even without remotes.
     pub fn run_transfers(self: &Arc<Self>, remotes: BTreeMap<String, Remote>, stop: &watch::Receiver<bool>) {
-        let remotes = remotes.into_iter().map(|(name, remote)| (name, Arc::new(remote))).collect();
+        let remotes = RwLock::new(shared(remotes));
         let registry =
             Arc::new(Registry { remotes, front: Arc::downgrade(self), clock: self.store.shared_clock() });
         if self.remotes.set(registry.clone()).is_err() {
@@ -193,6 +202,14 @@ impl S3Front {
             let _ = stop.changed().await;
             drop(front);
         });
+    }
+
+    /// Replaces the remotes of [`S3Front::run_transfers`]. Running jobs resume with the new ones.
+    pub fn replace_remotes(&self, remotes: BTreeMap<String, Remote>) {
+        if let Some(registry) = self.remotes.get() {
+            *registry.remotes.write() = shared(remotes);
+            self.store.restart_transfers();
+        }
     }
 
     /// The client of a remote or, without one, a read-only client of the account in this store.

@@ -185,7 +185,7 @@ async fn withheld_tags_and_locks_are_errors_except_for_the_local_client() {
     put(&bucket, "key", &[], &[("x-amz-tagging", "a=b"), ("x-amz-object-lock-legal-hold", "ON")], "").await;
     let expected = bucket.describe("key", None).await.unwrap();
     let registry = Registry {
-        remotes: BTreeMap::new(),
+        remotes: BTreeMap::new().into(),
         front: Arc::downgrade(&link.front),
         clock: bucket.client.clock.clone(),
     };

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use kodiak_storage_api::Timestamp;
+use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::task::AbortHandle;
 
 use super::deliver::Deliverer;
 use super::entry::position;
@@ -73,7 +75,14 @@ impl Webhook {
     }
 }
 
-pub(super) struct Webhooks(Vec<Arc<Webhook>>);
+pub(super) struct Webhooks {
+    /// Each with its delivery task.
+    running: Mutex<Vec<(Arc<Webhook>, AbortHandle)>>,
+    region: String,
+    /// The start of the process. Requests that are in flight during a replacement have not crashed.
+    started: Timestamp,
+    stop: watch::Receiver<bool>,
+}
 
 impl Store {
     /// Makes webhooks available to buckets, and delivers their events until `stop` changes. Call it once, before
@@ -84,28 +93,42 @@ impl Store {
         region: &str,
         stop: &watch::Receiver<bool>,
     ) {
-        let webhooks =
-            self.events.webhooks.get_or_init(|| Webhooks(webhooks.into_iter().map(Arc::new).collect()));
-        for webhook in &webhooks.0 {
+        self.events.webhooks.get_or_init(|| Webhooks {
+            running: Mutex::default(),
+            region: region.to_owned(),
+            started: self.clock.now(),
+            stop: stop.clone(),
+        });
+        self.replace_webhooks(webhooks);
+    }
+
+    /// Replaces the webhooks of [`Store::run_notifications`]. Queued events stay, and one in flight may be sent again.
+    pub fn replace_webhooks(self: &Arc<Self>, webhooks: Vec<Webhook>) {
+        let Some(Webhooks { running, region, started, stop }) = self.events.webhooks.get() else { return };
+        let mut running = running.lock();
+        running.drain(..).for_each(|(_, task)| task.abort());
+        for webhook in webhooks.into_iter().map(Arc::new) {
             let deliverer = Deliverer {
                 store: self.clone(),
                 queue: self.events.queue(&webhook.name),
                 webhook: webhook.clone(),
                 region: region.to_owned(),
-                started: self.clock.now(),
+                started: *started,
             };
             let mut stop = stop.clone();
-            tokio::spawn(async move {
+            let task = tokio::spawn(async move {
                 tokio::select! {
                     biased;
                     _ = stop.changed() => {}
                     () = deliverer.run() => {}
                 }
             });
+            running.push((webhook, task.abort_handle()));
         }
     }
 
-    pub(crate) fn webhook(&self, name: &str) -> Option<&Webhook> {
-        self.events.webhooks.get()?.0.iter().find(|webhook| webhook.name == name).map(Arc::as_ref)
+    pub(crate) fn webhook(&self, name: &str) -> Option<Arc<Webhook>> {
+        let running = self.events.webhooks.get()?.running.lock();
+        running.iter().map(|(webhook, _)| webhook).find(|webhook| webhook.name == name).cloned()
     }
 }

@@ -42,6 +42,8 @@ pub(super) struct Transfers {
     batches: replication::Batches,
     /// Signals a job that a request to this node has started.
     started: tokio::sync::Notify,
+    /// Ends the jobs that have opened a remote before the remotes were replaced.
+    replaced: tokio::sync::Notify,
 }
 
 struct Running {

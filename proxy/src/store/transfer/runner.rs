@@ -20,6 +20,11 @@ const ABANDONED: Duration = Duration::from_secs(600);
 pub(super) const REPORTED: u64 = 24 * 3600;
 
 impl Store {
+    /// Interrupts the running jobs. They resume from their saved state.
+    pub(crate) fn restart_transfers(&self) {
+        self.transfers.replaced.notify_waiters();
+    }
+
     /// Call it once, before serving requests.
     pub(crate) fn run_transfers(self: &Arc<Self>, remotes: Arc<dyn Remotes>, stop: &watch::Receiver<bool>) {
         if self.transfers.running.set(Running { store: Arc::downgrade(self), remotes }).is_err() {
@@ -70,7 +75,7 @@ fn revision(active: Option<&Active>) -> Option<u64> {
     })
 }
 
-/// Returns when the bucket's setting changes.
+/// Returns when the bucket's setting or the remotes change.
 async fn run(job: &Job, slots: impl Fn(&Option<String>) -> Arc<Slots>) -> Result<(), StoreError> {
     let active = job.active().await?;
     let begun = revision(active.as_ref());
@@ -94,6 +99,7 @@ async fn run(job: &Job, slots: impl Fn(&Option<String>) -> Arc<Slots>) -> Result
     tokio::select! {
         biased;
         () = changed => Ok(()),
+        () = job.store.transfers.replaced.notified() => Ok(()),
         result = work => result,
     }
 }

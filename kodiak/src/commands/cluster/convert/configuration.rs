@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr, TcpListener};
 
 use anyhow::{Context, Result, bail};
+use kodiak_node::config::settings::Settings;
 use kodiak_node::config::settings::services::Address;
-use kodiak_node::config::settings::{Settings, units};
 use kodiak_node::control_plane::{descriptor, volume};
 use toml_edit::{DocumentMut, Item, Table, Value};
 
@@ -37,24 +37,25 @@ pub fn of_member(text: &str, settings: &Settings, arguments: &Convert) -> Result
         }
     }
     if let Some(name) = volume::missing_shared_backend(settings) {
-        add_shared_backend(&mut document, name);
+        add_shared_backend(&mut document, settings, name);
     }
-    let converted = validate(&document)?;
+    let converted = validate(&document, settings)?;
     check_conflicts(&converted)?;
     pin_single_node_services(&mut document, &converted, arguments.cluster_listen.ip());
-    validate(&document)?;
+    validate(&document, settings)?;
     Ok(document.to_string())
 }
 
-fn validate(document: &DocumentMut) -> Result<Settings> {
-    let settings = units::parse(&document.to_string()).context("cannot convert the configuration")?;
+fn validate(document: &DocumentMut, before: &Settings) -> Result<Settings> {
+    let layers = before.layers.edited(&document.to_string())?;
+    let settings = layers.settings().context("cannot convert the configuration")?;
     settings.check()?;
     Ok(settings)
 }
 
 /// Adds the volume back end that every member can reach.
-fn add_shared_backend(document: &mut DocumentMut, name: &str) {
-    if document["volume"].get("backend").is_none() {
+fn add_shared_backend(document: &mut DocumentMut, settings: &Settings, name: &str) {
+    if settings.layers.table()["volume"].get("backend").is_none() {
         // The default back end applies only while the file names none.
         set(document, "volume.backend.file.driver", "file");
         set(document, "volume.backend.file.folder", "volumes");

@@ -19,6 +19,7 @@ pub const KEYS: &[(&str, Kind)] = &[
     ("*.server.header_timeout", Kind::Duration(SECONDS)),
     ("*.server.max_body", Kind::Size(BYTES)),
     ("*.server.request_timeout", Kind::Duration(SECONDS)),
+    ("admin_key.overlap", Kind::Duration(SECONDS)),
     ("audit.bucket_log_interval", Kind::Duration(SECONDS)),
     ("audit.retention", Kind::Duration(SECONDS)),
     ("checkpoint.every", Kind::Duration(SECONDS)),

@@ -2,6 +2,7 @@
 //!
 //! The errors of the `toml` crate quote the whole line, and serde's quote the value. Either may be a password.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use anyhow::{Error, anyhow};
@@ -9,10 +10,16 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::keys::{self, Kind};
+use crate::config::layers::entries::{Key, child, naming_fields};
+
+/// Says where a key was set, for an error to name in place of a line of the text.
+pub type Locate<'a> = Option<&'a dyn Fn(&[String]) -> String>;
 
 /// A key in the file, or an item of its array.
 pub struct Entry {
     path: String,
+    /// Unlike `path`, it tells the items of a named list apart.
+    key: Key,
     name: Range<usize>,
     /// The bytes of the value, or of a table's header.
     pub value: Range<usize>,
@@ -25,13 +32,14 @@ pub struct Entry {
 /// The text of a file and the positions of its keys.
 pub struct Source<'a> {
     text: &'a str,
+    locate: Locate<'a>,
     entries: Vec<Entry>,
 }
 
 impl<'a> Source<'a> {
-    pub fn new(text: &'a str, document: &DeTable<'_>) -> Source<'a> {
-        let mut source = Source { text, entries: Vec::new() };
-        source.add_table(&[], document);
+    pub fn new(text: &'a str, document: &DeTable<'_>, locate: Locate<'a>) -> Source<'a> {
+        let mut source = Source { text, locate, entries: Vec::new() };
+        source.add_table(&[], &[], document);
         source.entries.sort_by_key(|entry| entry.value.start);
         source
     }
@@ -41,25 +49,36 @@ impl<'a> Source<'a> {
         &self.entries
     }
 
-    fn add_table(&mut self, parent: &[&str], table: &DeTable<'_>) {
+    pub fn lines(&self) -> BTreeMap<Key, usize> {
+        self.entries.iter().map(|entry| (entry.key.clone(), self.line(entry.name.start))).collect()
+    }
+
+    fn line(&self, offset: usize) -> usize {
+        1 + self.text.get(..offset).unwrap_or(self.text).matches('\n').count()
+    }
+
+    fn add_table(&mut self, parent: &[&str], key: &[String], table: &DeTable<'_>) {
         for (name, value) in table {
             let mut path = parent.to_vec();
             path.push(name.get_ref());
-            self.add(&path, name.span(), value);
+            self.add(&path, &child(key, name.get_ref()), name.span(), value);
         }
     }
 
-    fn add(&mut self, path: &[&str], name: Range<usize>, value: &Spanned<DeValue<'_>>) {
+    fn add(&mut self, path: &[&str], key: &[String], name: Range<usize>, value: &Spanned<DeValue<'_>>) {
         self.entries.push(Entry {
             path: path.join("."),
+            key: key.to_vec(),
             name: name.clone(),
             value: value.span(),
             kind: keys::kind(path),
             string: value.get_ref().as_str().map(str::to_owned),
         });
         match value.get_ref() {
-            DeValue::Table(table) => self.add_table(path, table),
-            DeValue::Array(items) => items.iter().for_each(|item| self.add(path, name.clone(), item)),
+            DeValue::Table(table) => self.add_table(path, key, table),
+            DeValue::Array(items) => items
+                .iter()
+                .for_each(|item| self.add(path, &item_key(key, item.get_ref()), name.clone(), item)),
             _ => {}
         }
     }
@@ -81,11 +100,15 @@ impl<'a> Source<'a> {
 
     /// An error that names the line and the key at a byte offset.
     pub fn error(&self, offset: usize, message: &str) -> Error {
-        let line = 1 + self.text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
-        let Some(entry) = self.entry_at(offset) else { return anyhow!("line {line}: {message}") };
+        let entry = self.entry_at(offset);
+        let place = match self.locate.zip(entry) {
+            Some((locate, entry)) => locate(&entry.key),
+            None => format!("line {}", self.line(offset)),
+        };
+        let Some(entry) = entry else { return anyhow!("{place}: {message}") };
         match self.quotable(entry) {
-            Some(value) => anyhow!("line {line}: {} = {value}: {message}", entry.path),
-            None => anyhow!("line {line}: {}: {message}", entry.path),
+            Some(value) => anyhow!("{place}: {} = {value}: {message}", entry.path),
+            None => anyhow!("{place}: {}: {message}", entry.path),
         }
     }
 
@@ -107,6 +130,12 @@ impl<'a> Source<'a> {
             None => anyhow!(message),
         }
     }
+}
+
+fn item_key(list: &[String], item: &DeValue<'_>) -> Key {
+    let (Some(fields), DeValue::Table(table)) = (naming_fields(list), item) else { return list.to_vec() };
+    let names: Vec<&str> = fields.iter().filter_map(|field| table.get(*field)?.get_ref().as_str()).collect();
+    child(list, &names.join(":"))
 }
 
 /// Removes the value from serde's messages, such as `invalid type: string "x", expected a boolean`.
