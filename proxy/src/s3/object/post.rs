@@ -185,10 +185,9 @@ impl S3Front {
         if let Some(access_key) = fields.get("awsaccesskeyid") {
             let (secret, holder) = self.key_holder(access_key, fields.get(SESSION_TOKEN)).await?;
             let given = STANDARD.decode(fields.get("signature").ok_or_else(missing)?).unwrap_or_default();
-            return match sha1_mac(&secret, policy).ct_eq(given.as_slice()).into() {
-                true => Ok(Sender::of(holder, signature(false))),
-                false => Err(S3Error::signature()),
-            };
+            let verify = |secret: &Secret| same_signature(&sha1_mac(secret, policy), &given);
+            self.verify_with(access_key, secret, verify).await?;
+            return Ok(Sender::of(holder, signature(false)));
         }
         let scope = fields.get("x-amz-credential").ok_or_else(missing)?;
         let scope: Vec<&str> = scope.split('/').collect();
@@ -199,15 +198,20 @@ impl S3Front {
             ));
         }
         let (secret, holder) = self.key_holder(access_key, fields.get(SESSION_TOKEN)).await?;
-        let key = self.keys.get(access_key, &secret, date, region);
         let mut given = [0; 32];
         hex::decode_to_slice(fields.get("x-amz-signature").ok_or_else(missing)?, &mut given)
             .map_err(|_| S3Error::signature())?;
-        match sign(&key, policy.as_bytes()).ct_eq(&given).into() {
-            true => Ok(Sender::of(holder, signature(true))),
-            false => Err(S3Error::signature()),
-        }
+        let verify = |secret: &Secret| {
+            let key = self.keys.get(access_key, secret, date, region);
+            same_signature(&sign(&key, policy.as_bytes()), &given)
+        };
+        self.verify_with(access_key, secret, verify).await?;
+        Ok(Sender::of(holder, signature(true)))
     }
+}
+
+fn same_signature(expected: &[u8], given: &[u8]) -> Result<(), S3Error> {
+    bool::from(expected.ct_eq(given)).then_some(()).ok_or_else(S3Error::signature)
 }
 
 fn sha1_mac(secret: &Secret, text: &str) -> Vec<u8> {
