@@ -66,16 +66,21 @@ class Project:
             command.result()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def private_name_server(engine, tmp_path_factory):
+    """podman's name server shares its state with every podman on the machine, and forwards unknown names."""
+    resolvers = tmp_path_factory.mktemp("dns") / "resolv.conf"
+    resolvers.write_text("nameserver 127.0.0.1\n")
+    run("mount", "--bind", resolvers, "/etc/resolv.conf")
+    run("mount", "--mkdir", "--types=tmpfs", "none", "/run/containers/networks")
+
+
 @pytest.fixture
 def compose(root, podman):
     """An empty project next to a checkout."""
     (root / "kodiak").symlink_to(ROOT)
     image = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]["kodiak"]["image"]
     podman("tag", podman.image, f"docker.io/library/{image}")
-
-    # The network's name server forwards unknown names to the servers in this file.
-    (root / "resolv.conf").write_text("nameserver 127.0.0.1\n")
-    run("mount", "--bind", root / "resolv.conf", "/etc/resolv.conf")
 
     (root / "containers.conf").write_text(ENGINE_SETTINGS)
     command = [*podman.command, "system", "service", "--time=0", f"unix://{root}/engine"]
@@ -84,7 +89,6 @@ def compose(root, podman):
     yield Project(podman, root)
     engine.kill()
     engine.wait()
-    run("umount", "/etc/resolv.conf")
 
 
 def import_application(podman, folder):
