@@ -14,6 +14,11 @@ pub trait Objects: Send + Sync + 'static {
     /// may still appear later.
     async fn put(&self, name: &str, bytes: Bytes) -> Result<()>;
 
+    /// Like [`Objects::put`], but a full store may take the object into its reserve. The caller limits how much that is.
+    async fn put_in_reserve(&self, name: &str, bytes: Bytes) -> Result<()> {
+        self.put(name, bytes).await
+    }
+
     /// The bytes of a range, which may reach beyond the end; [`crate::Error::NotFound`] if there is no such object.
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes>;
 

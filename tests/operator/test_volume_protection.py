@@ -10,7 +10,7 @@ from database_clouds import sqlite
 from framework import run, wait_until, wait_until_available
 from stores import findings
 from test_cluster_services import needs_qemu
-from test_full_volumes import attach, create, delete
+from test_full_volumes import assert_written, attach, create, delete, write
 
 pytestmark = needs_qemu
 SECRET = {"KODIAK_PASSPHRASE": "correct horse"}
@@ -138,6 +138,60 @@ def test_repeated_losses_with_garbage_collection_between_them(new_node, disks, r
 
     assert protection(cinder, volume)["survives"] == "nothing"
     assert protection(cinder, create(cinder, "volume", size=1))["in_store"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("restarts", [False, True], ids=["log in the reserve", "no log"])
+def test_flushed_writes_survive_the_data_directory_on_a_full_store(new_node, disks, root, restarts):
+    node = new_node().up("--services", "volume", "--device", *disks)
+    node.configure("chunks", free_after=0).restart()
+    node.cli("recovery", "create", root / "kit", **SECRET)
+    cinder = volume_api(node)
+    volume = create(cinder, "volume", size=1)
+    attachment, url = attach(cinder, volume)
+    cinder("POST", f"{attachment}/action", json={"os-complete": None})
+    assert write(url, root, 0)
+    io(url, "write -P 1 8M 1M")
+    delete(cinder, f"/snapshots/{create(cinder, 'snapshot', volume_id=volume)}")
+    reverted = create(cinder, "volume", size=1)
+    empty = create(cinder, "snapshot", volume_id=reverted)
+    io_once(cinder, reverted, "write -P 3 0 1M")
+    unwanted = create(cinder, "volume", size=1)
+    io_once(cinder, unwanted, "write -P 2 0 1M")
+    # Folding zeros frees a chunk, and needs no space for a new one.
+    io(url, "write -z -u 8M 1M")
+
+    for path in disks:
+        run("fallocate", "-l", shutil.disk_usage(path).free - (14 << 20), path / "other-program")
+    # The devices still have the space that they had allocated in advance.
+    swift = node.swift()
+    swift("PUT", "/filler")
+    for size in 1 << 20, 16 << 10, 100:
+        assert any(swift.send("PUT", f"/filler/{size}-{n}", data=bytes(size)).status_code == 507 for n in range(5000))
+    cinder("PUT", f"/volumes/{volume}", json={"volume": {"name": "a change for the log"}})
+    wait_until("the log is behind", lambda: protection(cinder, volume)["survives"] == "nothing")
+    if restarts:
+        node.kill()
+        cinder = volume_api(node.up())
+    snapshot = "/snapshots/" + cinder.create("/snapshots", snapshot={"volume_id": volume})["id"]
+    wait_until("the fold has ended", lambda: cinder("GET", snapshot).json()["snapshot"]["status"] != "creating")
+    [(chunk,)] = sqlite(
+        node,
+        f"SELECT DISTINCT chunk FROM manifest_chunks JOIN volume_objects USING (manifest) WHERE disk LIKE '%{unwanted}'",
+    )
+    act(cinder, reverted, {"revert": {"snapshot_id": empty}})
+    delete(cinder, f"/volumes/{unwanted}")
+    wait_until("its chunk is deleted", lambda: not sqlite(node, f"SELECT id FROM chunks WHERE id = {chunk}"))
+
+    node.kill()
+    for path in disks:
+        (path / "other-program").unlink()
+    cinder = lose_data_directory(node, root / "kit", disks)
+    assert_written(url, root, 1)
+    io(url, "read -P 0 8M 1M")
+    # Without the log, the restored database has missed the revert and the deletion.
+    io_once(cinder, reverted, f"read -P {3 if restarts else 0} 0 1M")
+    assert cinder.send("GET", f"/volumes/{unwanted}").ok == restarts
 
 
 def test_a_member_moves_an_attached_volume_into_the_store(new_node):

@@ -115,6 +115,10 @@ impl Objects for Inside {
         self.put_if(name, bytes, Precondition::None).await
     }
 
+    async fn put_in_reserve(&self, name: &str, bytes: Bytes) -> Result<()> {
+        self.store.put_in_reserve(self.path(name), self.policy().await?, bytes).await.map_err(failed)
+    }
+
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
         self.read(name, range, false).await
     }

@@ -41,6 +41,7 @@ mod readers;
 mod reaper;
 mod records;
 mod register;
+mod reserve;
 mod rows;
 mod settings;
 mod shards;

@@ -109,6 +109,7 @@ impl Disk {
             says,
             rings,
             has_deltas: stored.iter().any(|it| it.rows.first().is_some_and(|row| *row < 0)),
+            has_replica: self.chunks.database_replica().is_some(),
             stage: id.clone(),
             stored: stored.iter().filter_map(|it| it.new).collect(),
             positions: stored.into_iter().flat_map(|it| it.rows).collect(),
@@ -116,7 +117,7 @@ impl Disk {
         let mut spliced =
             self.chunks.0.db.group(splice, |splice, db| Box::pin(store::splice(db, splice))).await;
         if spliced.is_ok() {
-            spliced = self.chunks.sync_replica().await;
+            spliced = self.chunks.sync_replica(false).await;
         }
         if let Err(error) = spliced {
             if store::is_lost(&error) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
+use super::replica::{ReplicaState, record_replaced};
 use crate::clock::Timestamp;
 use crate::db::{AssertSqlSafe, Bind, Bulk, Connection, Row, Value, Write, execute, row, rows};
 use crate::error::{Error, Result};
@@ -288,6 +289,8 @@ pub(super) struct Splice {
     pub rings: Vec<String>,
     /// Whether the stage has deltas.
     pub has_deltas: bool,
+    /// Whether the database has a replica, which may still need the replaced chunks.
+    pub has_replica: bool,
     /// The manifest that has the new chunks.
     pub stage: String,
     /// Everything that changes; where the stage has nothing are zeros from now on.
@@ -298,13 +301,16 @@ pub(super) struct Splice {
 
 /// Puts chunks in the places of others, which lose a name. There may be thousands, and others wait for it.
 pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
-    let Splice { manifest, editor, says, rings, has_deltas, stage, positions, stored } = splice;
+    let Splice { manifest, editor, says, rings, has_deltas, has_replica, stage, positions, stored } = splice;
     let sql = "SELECT editor FROM manifests WHERE id = $1 AND until IS NULL";
     let said: Option<String> = row(db, sql, values![manifest]).await?.ok_or_else(lost)?.get("editor")?;
     if said.is_none_or(|said| editors(&said)[0].0 != editor) {
         return Err(lost());
     }
-    replace(db, (manifest, stage), positions, stored).await?;
+    let replaced = replace(db, (manifest, stage), positions, stored).await?;
+    if *has_replica {
+        record_replaced(db, manifest, &replaced).await?;
+    }
     if !rings.is_empty() || *has_deltas {
         // An older release would ignore the flushed writes in a journal or a delta.
         refuse_older_releases(db).await?;
@@ -318,12 +324,13 @@ pub(super) async fn splice(db: &mut Write, splice: &Splice) -> Result<()> {
 }
 
 /// Deletes some rows of a manifest, and moves those of a stage to it. A chunk's stacked deltas go with it.
+/// Returns the chunks of the deleted rows.
 pub(super) async fn replace(
     db: &mut Write,
     (manifest, stage): (&str, &str),
     positions: &[i64],
     stored: &[(i64, bool)],
-) -> Result<()> {
+) -> Result<Vec<i64>> {
     row(db, "SELECT id FROM manifests WHERE id = $1 AND until > 0", values![stage])
         .await?
         .ok_or_else(given_up)?;
@@ -340,7 +347,8 @@ pub(super) async fn replace(
     execute(db, "UPDATE manifest_chunks SET manifest = $1 WHERE manifest = $2", values![manifest, stage])
         .await?;
     set_all_stored(db, stored).await?;
-    free(db, &old, Timestamp::now()).await
+    free(db, &old, Timestamp::now()).await?;
+    Ok(old)
 }
 
 pub(super) async fn refuse_older_releases(db: &mut Connection) -> Result<()> {
@@ -414,7 +422,9 @@ pub(super) async fn share_names(
 /// Takes some names away of a manifest that was let go, or whose writer is dead; whether there is more to do.
 pub(super) async fn unname(db: &mut Write, now: Timestamp) -> Result<bool> {
     let sql = "SELECT id FROM manifests m WHERE until < $1
-               AND NOT EXISTS (SELECT 1 FROM manifests WHERE parent = m.id) ORDER BY until LIMIT 1";
+               AND NOT EXISTS (SELECT 1 FROM manifests WHERE parent = m.id)
+               AND NOT EXISTS (SELECT 1 FROM replaced_manifests r JOIN manifests s ON s.id = r.successor WHERE r.manifest = m.id)
+               ORDER BY until LIMIT 1";
     let Some(row) = row(db, sql, values![now]).await? else { return Ok(false) };
     let id: String = row.get("id")?;
     // From now on its writer is refused, whatever its clock says, and so is whoever looks for more of its chunks.
@@ -434,12 +444,20 @@ pub(super) async fn unname(db: &mut Write, now: Timestamp) -> Result<bool> {
 }
 
 /// Some chunks of a store that were freed by a time, except for [pinned](super::Pins) ones.
-pub(super) async fn freed(db: &mut Connection, store: &str, before: Timestamp) -> Result<Vec<Chunk>> {
+pub(super) async fn freed(
+    db: &mut Connection,
+    store: &str,
+    before: Timestamp,
+    replica: ReplicaState,
+) -> Result<Vec<Chunk>> {
     let sql = "SELECT id, digest, size, stored, store FROM chunks WHERE freed <= $1 AND store = $2
                AND NOT EXISTS (SELECT 1 FROM manifest_chunks WHERE chunk = chunks.id)
                AND NOT EXISTS (SELECT 1 FROM manifests WHERE mark = 'checkpoint' AND size = 1 AND until > 0)
-               ORDER BY freed LIMIT $3";
-    rows(db, sql, values![before, store, BATCH]).await?.iter().map(Chunk::read).collect()
+               AND ($3 = 1 OR NOT EXISTS (
+                   SELECT 1 FROM replaced_chunks r JOIN manifests m ON m.id = r.manifest WHERE r.chunk = chunks.id))
+               ORDER BY freed LIMIT $4";
+    let is_current = i64::from(replica == ReplicaState::Current);
+    rows(db, sql, values![before, store, is_current, BATCH]).await?.iter().map(Chunk::read).collect()
 }
 
 /// Their objects are gone.

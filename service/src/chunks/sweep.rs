@@ -7,6 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use super::replica::ReplicaState;
 use super::{Chunks, OWN, Parts, store};
 use crate::clock::Timestamp;
 use crate::db::{Database, row};
@@ -108,6 +109,7 @@ impl Chunks {
     async fn sweep_with(&self, now: Timestamp, barrier: Option<&mut BackupBarrier>) -> Result<()> {
         let Parts { db, stores, settings, .. } = &*self.0;
         self.check_database().await?;
+        self.sweep_replacements().await?;
         while db.group(now, |now, db| Box::pin(store::unname(db, *now))).await? {}
         let before = now.before(Duration::from_secs(settings.free_after));
         let mut done = self.sweep_journals().await;
@@ -122,11 +124,15 @@ impl Chunks {
 
     async fn free(&self, (name, objects): (&str, &dyn Objects), before: Timestamp) -> Result<()> {
         loop {
-            let freed = store::freed(&mut *self.0.db.read().await?, name, before).await?;
+            let mut freed =
+                store::freed(&mut *self.0.db.read().await?, name, before, ReplicaState::Current).await?;
+            if !freed.is_empty() && self.sync_replica_for_deletion().await? == ReplicaState::Behind {
+                freed =
+                    store::freed(&mut *self.0.db.read().await?, name, before, ReplicaState::Behind).await?;
+            }
             if freed.is_empty() {
                 return Ok(());
             }
-            self.sync_replica_for_deletion().await?;
             let names: Vec<String> = freed.iter().map(|chunk| self.name(chunk)).collect();
             let deleted = stream::iter(names).map(|name| async move { objects.delete(&name).await });
             deleted.buffer_unordered(AT_ONCE).try_collect::<()>().await?;

@@ -25,6 +25,7 @@ pub struct MemoryObjects {
     is_here: AtomicBool,
     journals: AtomicBool,
     fails_puts: AtomicBool,
+    is_full: AtomicBool,
     is_cut_off: AtomicBool,
 }
 
@@ -47,6 +48,11 @@ impl MemoryObjects {
     /// While this is set, [`Objects::put`] stores nothing and fails.
     pub fn fail_puts(&self, fails: bool) {
         self.fails_puts.store(fails, Ordering::Relaxed);
+    }
+
+    /// While this is set, every write fails with [`Error::Full`].
+    pub fn set_full(&self, is_full: bool) {
+        self.is_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Has it pass for a store of this machine only, or no longer.
@@ -94,6 +100,9 @@ impl MemoryObjects {
 #[async_trait]
 impl Objects for MemoryObjects {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
+        if self.is_full.load(Ordering::Relaxed) {
+            return Err(Error::Full("in the object store"));
+        }
         if self.fails_puts.load(Ordering::Relaxed) {
             return Err(Error::Unavailable("The store refuses writes.".into()));
         }

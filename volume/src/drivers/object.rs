@@ -83,8 +83,11 @@ impl ObjectDriver {
         Ok(editor)
     }
 
-    async fn release(&self, db: &mut Connection, disk: &Disk) -> Result<()> {
+    async fn release(&self, db: &mut Connection, disk: &Disk, successor: Option<&str>) -> Result<()> {
         if let Some(old) = self.manifest(db, disk).await? {
+            if let Some(successor) = successor {
+                self.chunks.record_successor(db, &old, successor).await?;
+            }
             spares::release(db, &old).await?;
             chunks::release(db, &old).await?;
             execute(db, "DELETE FROM volume_objects WHERE disk = $1", values![self.key(disk)]).await?;
@@ -98,7 +101,7 @@ impl ObjectDriver {
     async fn replace(&self, disk: &Disk, written: Option<&Written>) -> Result<()> {
         let mut open = self.open.lock().await;
         let mut db = self.db.write().await?;
-        self.release(&mut db, disk).await?;
+        self.release(&mut db, disk, written.map(|it| it.id.as_str())).await?;
         if let Some(written) = written {
             let sql = "INSERT INTO volume_objects (disk, manifest) VALUES ($1, $2)";
             execute(&mut db, sql, values![self.key(disk), written.id]).await?;
@@ -139,6 +142,10 @@ impl Driver for ObjectDriver {
             return Ok(());
         }
         self.replace(disk, Some(&self.chunks.blank(size, CHUNK).await?)).await
+    }
+
+    fn copies_aside(&self) -> bool {
+        true
     }
 
     async fn copy(&self, from: &Disk, to: &Disk, size: u64) -> Result<()> {

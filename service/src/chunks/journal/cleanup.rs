@@ -3,6 +3,7 @@
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rand::seq::SliceRandom;
 
+use crate::chunks::replica::ReplicaState;
 use crate::chunks::{Chunks, OWN, store};
 use crate::db::{execute, rows};
 use crate::error::Result;
@@ -17,14 +18,17 @@ impl Chunks {
     /// A ring gets its row in the transaction that first names it, and is never named again once it was dropped.
     pub(in crate::chunks) async fn sweep_journals(&self) -> Result<()> {
         let sql = "SELECT r.id FROM journal_rings r LEFT JOIN manifests m ON m.id = r.manifest
-                   WHERE (m.editor IS NULL OR m.editor NOT LIKE '%' || r.id || '%')
-                   AND NOT EXISTS (SELECT 1 FROM manifests WHERE mark = 'checkpoint' AND size = 1 AND until > 0) LIMIT $1";
+                   WHERE (m.editor IS NULL OR m.editor NOT LIKE '%' || r.id || '%') AND ($1 = 1 OR m.id IS NULL)
+                   AND NOT EXISTS (SELECT 1 FROM manifests WHERE mark = 'checkpoint' AND size = 1 AND until > 0) LIMIT $2";
         loop {
-            let mut unused = rows(&mut *self.0.db.read().await?, sql, values![store::BATCH]).await?;
+            let mut unused = rows(&mut *self.0.db.read().await?, sql, values![true, store::BATCH]).await?;
+            if !unused.is_empty() && self.sync_replica_for_deletion().await? == ReplicaState::Behind {
+                // Only the rings of deleted manifests.
+                unused = rows(&mut *self.0.db.read().await?, sql, values![false, store::BATCH]).await?;
+            }
             if unused.is_empty() {
                 return Ok(());
             }
-            self.sync_replica_for_deletion().await?;
             // Every node sweeps, and this spreads them over the rings.
             unused.shuffle(&mut rand::rng());
             for row in unused {

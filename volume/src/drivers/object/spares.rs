@@ -37,8 +37,9 @@ impl ObjectDriver {
         let Some(spare) = row(&mut db, sql, values![key(&source)]).await? else { return Ok(false) };
 
         let size = size.max(spare.get::<i64>("size")?.cast_unsigned());
-        chunks::resize(&mut db, &spare.get::<String>("id")?, size).await?;
-        self.release(&mut db, to).await?;
+        let id: String = spare.get("id")?;
+        chunks::resize(&mut db, &id, size).await?;
+        self.release(&mut db, to, Some(&id)).await?;
         let sql = "UPDATE volume_objects SET disk = $1 WHERE disk = $2";
         execute(&mut db, sql, values![self.key(to), key(&source)]).await?;
         db.commit().await?;

@@ -20,7 +20,9 @@ pub struct Change {
 pub async fn start(database: &Database) -> Result<i64> {
     let mut db = database.write().await?;
     stop_capture(&mut db).await?;
-    let sql = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*'";
+    // The two excluded tables only describe what the replica lacks.
+    let sql = "SELECT name FROM sqlite_master
+               WHERE type = 'table' AND name NOT GLOB 'sqlite_*' AND name NOT IN ('replaced_chunks', 'replaced_manifests')";
     let tables = rows(&mut db, sql, values![]).await?;
     let sql = "CREATE TABLE captured_changes (id INTEGER PRIMARY KEY AUTOINCREMENT, statement TEXT NOT NULL)";
     execute(&mut db, sql, values![]).await?;

@@ -34,6 +34,10 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(10);
 /// A sync that runs for longer counts as failing.
 const STALL: Duration = Duration::from_secs(10);
+/// The most bytes that consecutive segments take of a full store's reserve.
+const RESERVE_LIMIT: usize = 2 << 20;
+/// An estimate of a segment's metadata and listing entry, in bytes.
+const SEGMENT_OVERHEAD: usize = 4 << 10;
 
 pub struct ChangeLog {
     database: Database,
@@ -57,6 +61,8 @@ struct Stream {
     last_id: i64,
     /// A write with an unknown outcome is repeated with the same bytes.
     unconfirmed: Option<Bytes>,
+    /// Bytes written to the reserve since the store last had free space.
+    in_reserve: usize,
 }
 
 impl ChangeLog {
@@ -92,6 +98,7 @@ impl ChangeLog {
                 next,
                 last_id: 0,
                 unconfirmed: None,
+                in_reserve: 0,
             });
         }
         Ok(stream.as_ref().map(|stream| stream.next.clone()))
@@ -125,7 +132,7 @@ impl ChangeLog {
 
     /// Stores the last commits, and leaves a file without triggers.
     pub async fn close(&self) -> Result<()> {
-        let stored = self.store_changes().await;
+        let stored = self.store_changes(true).await;
         self.stream.lock().await.take();
         capture::stop(&self.database).await?;
         stored.map(drop)
@@ -155,8 +162,21 @@ impl ChangeLog {
         }
     }
 
-    async fn catch_up(&self) -> Result<()> {
-        while !self.store_changes().await? && self.is_needed().await? {
+    async fn sync_in_task(self: Arc<Self>, may_use_reserve: bool) -> Result<()> {
+        // In a task, so that a caller's timeout does not interrupt a write.
+        let task = tokio::spawn(async move {
+            let _syncing = self.syncing.lock().await;
+            *self.sync_started.lock() = Some(Instant::now());
+            let result = self.catch_up(may_use_reserve).await;
+            *self.sync_started.lock() = None;
+            self.is_failing.store(result.is_err(), Ordering::Relaxed);
+            result
+        });
+        task.await.map_err(Error::internal)?
+    }
+
+    async fn catch_up(&self, may_use_reserve: bool) -> Result<()> {
+        while !self.store_changes(may_use_reserve).await? && self.is_needed().await? {
             let (request, response) = oneshot::channel();
             // A request that is dropped fails below.
             let _ = self.backups.send(request).await;
@@ -170,7 +190,7 @@ impl ChangeLog {
     }
 
     /// Returns false if there is no backup for the changes to follow.
-    async fn store_changes(&self) -> Result<bool> {
+    async fn store_changes(&self, may_use_reserve: bool) -> Result<bool> {
         let mut stream = self.stream.lock().await;
         self.end_if_outdated(&mut stream).await?;
         let Some(stream) = stream.as_mut().filter(|stream| stream.has_backup) else { return Ok(false) };
@@ -178,7 +198,7 @@ impl ChangeLog {
         let committed = capture::last_id(&mut *self.database.read().await?).await?;
         loop {
             if let Some(bytes) = stream.unconfirmed.clone() {
-                self.segments.0.put(&stream.next.name(), bytes).await?;
+                self.store_segment(stream, bytes, may_use_reserve).await?;
                 stream.unconfirmed = None;
                 stream.next.number += 1;
             }
@@ -192,6 +212,20 @@ impl ChangeLog {
             stream.unconfirmed = Some(segment.encode(&stream.vault, &stream.next)?);
             stream.last_id = last;
         }
+    }
+
+    async fn store_segment(&self, stream: &mut Stream, bytes: Bytes, may_use_reserve: bool) -> Result<()> {
+        let name = stream.next.name();
+        let in_reserve = stream.in_reserve + bytes.len() + SEGMENT_OVERHEAD;
+        match self.segments.0.put(&name, bytes.clone()).await {
+            Ok(()) => stream.in_reserve = 0,
+            Err(Error::Full(_)) if may_use_reserve && in_reserve <= RESERVE_LIMIT => {
+                self.segments.0.put_in_reserve(&name, bytes).await?;
+                stream.in_reserve = in_reserve;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 }
 
@@ -207,15 +241,10 @@ impl DatabaseReplica for ChangeLog {
     }
 
     async fn sync(self: Arc<Self>) -> Result<()> {
-        // In a task, so that a caller's timeout does not interrupt a write.
-        let task = tokio::spawn(async move {
-            let _syncing = self.syncing.lock().await;
-            *self.sync_started.lock() = Some(Instant::now());
-            let result = self.catch_up().await;
-            *self.sync_started.lock() = None;
-            self.is_failing.store(result.is_err(), Ordering::Relaxed);
-            result
-        });
-        task.await.map_err(Error::internal)?
+        self.sync_in_task(false).await
+    }
+
+    async fn sync_with_reserve(self: Arc<Self>) -> Result<()> {
+        self.sync_in_task(true).await
     }
 }

@@ -176,3 +176,60 @@ async fn a_fold_that_the_log_lacks_frees_neither_chunks_nor_the_journal() {
     let disk = restored.edit(&blank.id).await.unwrap();
     assert_eq!(disk.read(0..14).await.unwrap().concat(), b"folded flushed");
 }
+
+#[tokio::test]
+async fn a_full_store_frees_deleted_volumes_and_keeps_the_others_restorable() {
+    let scene = Scene::new().await;
+    let store = Arc::new(MemoryObjects::default());
+    store.set_here(true);
+    store.allow_journals();
+    let settings = ChunkSettings { free_after: 0, ..Default::default() };
+    let start = async || {
+        let chunks = Chunks::open(settings.clone(), scene.database.clone(), store.clone()).await.unwrap();
+        chunks.set_database_replica(scene.log.clone());
+        chunks
+    };
+    let chunks = start().await;
+    let position = scene.back_up().await;
+
+    // Each volume ends with a fold that the log lacks.
+    let mut volumes = Vec::new();
+    for content in ["kept    ", "deleted "] {
+        let blank = chunks.blank(4096, 4096).await.unwrap();
+        let mut db = scene.database.write().await.unwrap();
+        blank.keep(&mut db).await.unwrap();
+        db.commit().await.unwrap();
+        let disk = chunks.edit_with_log(&blank.id, scene.folder.path()).await.unwrap();
+        disk.keep_unflushed().await.unwrap();
+        disk.write(0, content.into()).await.unwrap();
+        disk.settle().await.unwrap();
+        disk.write(8, "flushed".into()).await.unwrap();
+        disk.flush().await.unwrap();
+        volumes.push((blank.id.clone(), disk));
+    }
+    scene.objects.set_full(true);
+    let mut ids = Vec::new();
+    for (id, disk) in volumes {
+        assert!(disk.settle().await.is_err());
+        ids.push(id);
+    }
+    let mut db = scene.database.write().await.unwrap();
+    kodiak_service::chunks::release(&mut db, &ids[1]).await.unwrap();
+    db.commit().await.unwrap();
+
+    let restarted = start().await;
+    let count_chunks = || store.names().iter().filter(|name| !name.contains("/journals/")).count();
+    assert_eq!(count_chunks(), 4);
+    restarted.sweep(Timestamp::now().after(INTERVAL)).await.unwrap();
+    assert_eq!(count_chunks(), 2);
+
+    let database = scene.restore(&position).await.unwrap();
+    let restored = Chunks::open(settings.clone(), database, store.clone()).await.unwrap();
+    let disk = restored.edit(&ids[0]).await.unwrap();
+    assert_eq!(disk.read(0..15).await.unwrap().concat(), b"kept    flushed");
+
+    scene.objects.set_full(false);
+    restarted.sweep(Timestamp::now().after(INTERVAL)).await.unwrap();
+    let left = "SELECT id FROM chunks WHERE freed > 0 UNION ALL SELECT chunk FROM replaced_chunks";
+    assert!(rows(&mut scene.database.read().await.unwrap(), left, values![]).await.unwrap().is_empty());
+}
