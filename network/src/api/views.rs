@@ -93,6 +93,9 @@ pub struct NetworkView {
     mtu: i64,
     port_security_enabled: bool,
     subnets: Vec<SubnetId>,
+    /// Tells the users of a shared network, who cannot see its type, that only a router leads into it.
+    #[serde(rename = "kodiak:shared_overlay", skip_serializing_if = "std::ops::Not::not")]
+    is_shared_overlay: bool,
     #[serde(flatten)]
     provider: Option<Provider>,
 }
@@ -122,6 +125,8 @@ impl Viewed for Network {
             mtu: network.mtu,
             port_security_enabled: network.port_security_enabled,
             subnets: subnets.remove(&network.id).unwrap_or_default(),
+            is_shared_overlay: network.shared
+                && matches!(network.network_type, NetworkType::Geneve | NetworkType::Vxlan),
             provider: actor.may("get_network:provider", network.project()).then_some(Provider {
                 network_type: network.network_type,
                 physical_network: network.physical_network,
