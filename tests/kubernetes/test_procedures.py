@@ -60,7 +60,8 @@ def test_https_and_settings_change_without_a_restart(release):
     wait("a pod's token is accepted", lambda: log_in_as_pod(release), retry_on=ClientError)
 
     release.deploy(settings={"proxy": {"issuer": {"pods": {"url": "no URL"}}}})
-    wait("the invalid file has arrived", lambda: release.cli("config", check=False).returncode != 0)
+    release.wait_for_log(0, "keeping the previous settings")
+    assert "proxy.issuer.pods" in release.cli("config", "reload", check=False).stderr
     release.cli("health")
     log_in_as_pod(release)
     assert release.containers() == before
@@ -89,9 +90,10 @@ def test_a_volume_grows_and_other_changes_of_the_layout_are_refused(release):
     release.deploy(**LAB_VALUES, **yaml.safe_load(example("dashboardHost:")))
     load = fill(release)
     before = release.containers()
-    assert "https://s3.example.com" in release.log(0)
+    assert "https://s3.example.com" in release.cli("config").stdout
+    assert "https://kodiak.example.com" in release.log(0)
     for change, advice in [
-        ("nodes=3", "belong to a single node"),
+        ("nodes=3,clusterDashboard=true", "belong to a single node"),
         ("persistence.disks=2", "must stay 1"),
         ("persistence.storageClass=other", "must stay"),
         ("persistence.size=200Gi", "--cascade=orphan"),
