@@ -181,9 +181,6 @@ server-test: server ## Install the package on an emulated Debian server with sys
 container: image ## Run the image and the Helm chart's pods with podman (needs root)
 	@tests/container/run tests/container
 
-container-compile: ## Build the image from the Dockerfile's compile stage with podman, and test it (needs root)
-	@tests/container/compile
-
 kubernetes: $(if $(KODIAK),,image) ## Install, restart, upgrade and grow the Helm chart on a real Kubernetes (needs root)
 	@released=$${KODIAK_RELEASED:-$$(scripts/released-binary 0fd5afce)} && \
 		KODIAK_RELEASED=$$released tests/kubernetes/run tests/kubernetes $(ARGS)
@@ -246,6 +243,9 @@ fuzz: dev ## Fuzz the parsers with a fixed seed, or for FUZZ_SECONDS
 	@$(ENV) scripts/fuzz
 
 ##@ Other tests
+
+container-compile: ## Build the image from the Dockerfile's compile stage with podman, and test it (needs root)
+	@tests/container/compile
 
 rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built from git history (needs root)
 	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES) haproxy

@@ -39,7 +39,8 @@ def load_archive(archive, tag):
         shutil.copyfileobj(packed, plain)
         plain.flush()
         ctr("import", plain.name)
-    [name] = [it for it in ctr("list", "--quiet").split() if "kodiak:" in it and not it.startswith(REPOSITORY)]
+    # The image has several names.
+    [name, *_] = [it for it in ctr("list", "--quiet").split() if "kodiak:" in it and not it.startswith(REPOSITORY)]
     ctr("tag", name, f"{REPOSITORY}:{tag}")
 
 
