@@ -177,7 +177,8 @@ def test_flushed_writes_survive_the_data_directory_on_a_full_store(new_node, dis
     wait_until("the fold has ended", lambda: cinder("GET", snapshot).json()["snapshot"]["status"] != "creating")
     [(chunk,)] = sqlite(
         node,
-        f"SELECT DISTINCT chunk FROM manifest_chunks JOIN volume_objects USING (manifest) WHERE disk LIKE '%{unwanted}'",
+        f"SELECT DISTINCT chunk FROM manifest_chunks JOIN volume_objects USING (manifest)"
+        f" WHERE disk LIKE '%{unwanted}'",
     )
     act(cinder, reverted, {"revert": {"snapshot_id": empty}})
     delete(cinder, f"/volumes/{unwanted}")
