@@ -160,6 +160,28 @@ def test_replication_waits_for_its_destination(new_node):
     assert "replication" not in source.cli("export").stdout
 
 
+def test_an_unfit_replication_destination_changes_nothing(new_node):
+    file = examples("apply-reference.md")[1]
+    target = new_node("target").up(*STORE_ONLY)
+    apply(target, {"buckets": {"photos-copy": {"versioning": True}}, "users": {"source": user("source")}})
+    source = new_node("source").up(*STORE_ONLY)
+    keys = {"access_key": "source", "secret_key": SECRETS["APP_SECRET"]}
+    url = target.endpoints()["s3"]["url"]
+    source.configure("proxy.remote.offsite", endpoint=url, accounts=["AUTH_kodiak"], **keys).restart()
+
+    # A dry run must leave the destination writable.
+    apply(source, file, "--dry-run")
+    version = target.s3().put_object(Bucket="photos-copy", Key="a", Body=b"a")["VersionId"]
+    message = refusal(source, file)
+    assert source.s3().list_buckets()["Buckets"] == []
+    assert "line 4" in message and "in use and not a replica" in message
+
+    target.s3().delete_object(Bucket="photos-copy", Key="a", VersionId=version)
+    apply(source, file)
+    assert "already replicates" in refusal(source, file.replace("photos:", "other:"))
+    assert [bucket["Name"] for bucket in source.s3().list_buckets()["Buckets"]] == ["photos"]
+
+
 @pytest.mark.long
 def test_members_apply_at_the_same_time(new_node):
     nodes = [new_node(name) for name in ("n1", "n2", "n3")]

@@ -343,8 +343,8 @@ async fn probe(front: &S3Front, plan: &BucketPlan<'_>) -> Result {
         return Ok(());
     };
     let inspect = async {
-        front.inspect_target(&plan.call, &plan.after, rules).await?;
-        // A key that may only replicate cannot read this. The destination then checks it as the rules are stored.
+        let is_kodiak = front.inspect_target(&plan.call, &plan.after, rules).await?;
+        // These two reads also cover a Kodiak 0.3.0, unless the key may only replicate.
         let client = front.remote_client(plan.call.account(), rules.target.remote.as_deref())?;
         let name = &rules.target.bucket;
         if Setting::ObjectLock.is_set(&plan.after) {
@@ -361,7 +361,8 @@ async fn probe(front: &S3Front, plan: &BucketPlan<'_>) -> Result {
         refuse_if(
             is_missing || is_unversioned,
             &format!("The destination {name} must exist and have versioning."),
-        )
+        )?;
+        Ok(front.store.check_target(&plan.after, rules, is_kodiak).await?)
     };
     timeout(REMOTE_TIMEOUT, inspect).await.unwrap_or_else(|_| Err(S3Error::unavailable()))
 }

@@ -225,6 +225,10 @@ impl RemoteBucket for Bucket {
         split(description).iter().map(|part| part.end - part.start).collect()
     }
 
+    async fn check_attach(&self, is_kodiak: bool) -> Result<()> {
+        if is_kodiak { self.check_replica().await } else { self.require_versioning().await }
+    }
+
     async fn attach(&self, is_kodiak: bool) -> Result<Attached> {
         if is_kodiak {
             return self.attach_replica().await;

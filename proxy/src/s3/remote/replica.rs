@@ -4,9 +4,11 @@
 //! | --- | --- | --- |
 //! | `hello` | GET | GetBucketVersioning |
 //! | `same` | GET | Nothing: it is sent only to a Kodiak |
-//! | `attach`, `offer`, `withdraw` | POST | An invalid request |
+//! | `attach`, `check`, `offer`, `withdraw` | POST | An invalid request |
 //!
 //! `attach` and `offer` name the sending bucket in `source`. With `claim`, `attach` makes that the replica's only source.
+//!
+//! `check` fails where `attach` would, and changes nothing. 0.3.0 responds with 405.
 //!
 //! `withdraw` is an offer with a name that 0.3.0 refuses. That release could store the empty description as metadata.
 //!
@@ -81,13 +83,25 @@ impl Client {
 
 impl Bucket {
     pub(super) async fn attach_replica(&self) -> Result<Attached> {
-        let mut query = vec![(ROUTE, "attach")];
+        from_json(self.send_link("attach").await?)
+    }
+
+    pub(super) async fn check_replica(&self) -> Result<()> {
+        let response = self.send_link("check").await?;
+        if response.status() != StatusCode::METHOD_NOT_ALLOWED {
+            succeeded("ReplicateObject", response)?;
+        }
+        Ok(())
+    }
+
+    async fn send_link(&self, action: &str) -> Result<Response<Bytes>> {
+        let mut query = vec![(ROUTE, action)];
         if let Some(link) = &self.client.link {
             query.push(("source", link.source.as_str()));
             query.extend(link.claims_target.then_some(("claim", "")));
             query.extend(link.needs_object_lock.then_some(("locked", "true")));
         }
-        from_json(self.call(Method::POST, "", &query, &[]).await?)
+        self.call(Method::POST, "", &query, &[]).await
     }
 
     pub(super) async fn send_offer(&self, offer: &Offer, content: Option<ByteStream>) -> Result<Outcome> {
@@ -190,7 +204,7 @@ impl S3Front {
         let is_offer = match (&call.method, call.query(ROUTE)) {
             (&Method::GET, Some("hello")) => return to_json(&serde_json::json!({})),
             (&Method::GET, Some("same")) => return self.identify_bucket(call).await,
-            (&Method::POST, Some("attach")) => false,
+            (&Method::POST, Some("attach" | "check")) => false,
             (&Method::POST, Some("offer" | "withdraw")) => true,
             _ => return Err(S3Error::method_not_allowed()),
         };
@@ -200,7 +214,8 @@ impl S3Front {
         if is_offer {
             return self.serve_offer(call, &bucket, body).await;
         }
-        if !is_replica(&bucket) {
+        let is_check = call.query(ROUTE) == Some("check");
+        if !is_check && !is_replica(&bucket) {
             audit::describe(call, "AttachReplica", call.bucket());
             audit::bucket_owner(call);
         }
@@ -211,6 +226,10 @@ impl S3Front {
             return Err(S3Error::new(StatusCode::NOT_FOUND, "ObjectLockConfigurationNotFoundError", message));
         }
         let peer = peer(call)?;
+        if is_check {
+            self.store.check_replica(&bucket, peer).await?;
+            return to_json(&serde_json::json!({}));
+        }
         let incarnation = self.store.attach_replica(&bucket, peer).await?;
         if call.has("claim") {
             self.store.claim_replica(&bucket, peer).await?;

@@ -135,6 +135,9 @@ pub(crate) trait RemoteBucket: Send + Sync {
     /// Checks that a replication target keeps versions. An empty bucket of a Kodiak becomes a replica.
     async fn attach(&self, is_kodiak: bool) -> Result<Attached>;
 
+    /// Fails where `attach` would, without changing the target. A Kodiak 0.3.0 cannot tell, and passes.
+    async fn check_attach(&self, is_kodiak: bool) -> Result<()>;
+
     /// Calls `Store::receive` of a Kodiak target.
     async fn offer(&self, offer: &Offer, content: Option<ByteStream>) -> Result<Outcome>;
 

@@ -134,13 +134,27 @@ impl Store {
         Ok(found)
     }
 
+    /// Finds the refusals of [`Store::attach_target`] without changing the target.
+    pub(crate) async fn check_target(
+        self: &Arc<Self>,
+        bucket: &Directory,
+        rules: &Rules,
+        is_kodiak: bool,
+    ) -> Result<()> {
+        if self.is_new_target(bucket, rules)? {
+            self.refuse_shared_target(bucket, &Rules { is_kodiak, ..rules.clone() }, None).await?;
+        }
+        let link = Link { needs_object_lock: has_object_lock(bucket), ..Link::of(bucket, rules) };
+        self.open_target(bucket, rules, link)?.check_attach(is_kodiak).await
+    }
+
     /// Prepares the target of rules that are about to be stored. A Kodiak's bucket becomes read-only.
     pub(crate) async fn attach_target(self: &Arc<Self>, bucket: &Directory, rules: &Rules) -> Result<()> {
         let link = Link { needs_object_lock: has_object_lock(bucket), ..Link::of(bucket, rules) };
         if self.is_new_target(bucket, rules)? {
             let unclaimed = self.open_target(bucket, rules, Link { claims_target: false, ..link.clone() })?;
             let attached = unclaimed.attach(rules.is_kodiak).await?;
-            self.refuse_shared_target(bucket, rules, &attached.incarnation).await?;
+            self.refuse_shared_target(bucket, rules, Some(&attached.incarnation)).await?;
             if !rules.is_kodiak {
                 // A store can have versioning, but no listing of versions in S3's format.
                 let prefix = rules.rules.first().map_or("", |rule| rule.prefix.as_str());
@@ -155,14 +169,15 @@ impl Store {
         self: &Arc<Self>,
         bucket: &Directory,
         rules: &Rules,
-        incarnation: &str,
+        incarnation: Option<&str>,
     ) -> Result<()> {
         let target = &rules.target;
         for job in Job::all(self, String::new()).await? {
             let Some(Active::Replication(_, other)) = job.active().await? else { continue };
             let other = &other.rules.target;
             let is_shared = if rules.is_kodiak {
-                other == target || job.read().await?.0.incarnation.as_deref() == Some(incarnation)
+                other == target
+                    || (incarnation.is_some() && job.read().await?.0.incarnation.as_deref() == incarnation)
             } else {
                 other.bucket == target.bucket && self.running()?.remotes.is_same_store(other, target)
             };

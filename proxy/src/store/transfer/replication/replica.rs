@@ -230,11 +230,7 @@ impl Store {
             return Err(StoreError::Refused(format!("The bucket {name} is not a replica.")));
         }
         if replica {
-            require_versioning(bucket)?;
-            if is_importing(bucket) {
-                return Err(StoreError::Refused(format!("Finish the import of the bucket {name} first.")));
-            }
-            self.require_current_level("replication").await?;
+            self.require_fit_for_replica(bucket).await?;
         }
         let role = if replica { REPLICA } else { PROMOTED };
         self.update_container(
@@ -243,6 +239,23 @@ impl Store {
             vec![(ROLE.into(), role.into()), (IDENTITY.into(), identity(bucket))],
         )
         .await
+    }
+
+    async fn require_fit_for_replica(&self, bucket: &Directory) -> Result<(), StoreError> {
+        require_versioning(bucket)?;
+        if is_importing(bucket) {
+            let name = names(bucket).1;
+            return Err(StoreError::Refused(format!("Finish the import of the bucket {name} first.")));
+        }
+        self.require_current_level("replication").await
+    }
+
+    /// Fails where [`Store::attach_replica`] would, and changes nothing.
+    pub(crate) async fn check_replica(&self, bucket: &Directory, peer: Peer<'_>) -> Result<(), StoreError> {
+        if bucket.header(ROLE).is_none() && self.is_empty_bucket(bucket).await? {
+            return self.require_fit_for_replica(bucket).await;
+        }
+        self.replica_record(bucket, peer).await.map(drop)
     }
 
     /// Makes an unused bucket a replica. Returns its [`incarnation`].
