@@ -244,3 +244,19 @@ def test_an_export_reproduces_the_store(new_node):
     apply(second, exported.replace("access_key: app", "access_key: app\n        secret_key: {env: SECOND}"))
     assert second.cli("export").stdout == content
     assert works(second, "app", "SECOND")
+
+
+def test_the_file_removes_nothing_from_a_bucket_that_was_created_again(node):
+    apply(node, {"buckets": {"again": {"cors": CORS}, "kept": {"cors": CORS}}})
+    s3 = node.s3()
+    s3.delete_bucket(Bucket="again")
+    s3.create_bucket(Bucket="again")
+    s3.put_bucket_cors(Bucket="again", CORSConfiguration=CORS)
+    # Swift clients repeat this request before an upload.
+    node.swift()("PUT", "/kept")
+
+    apply(node, {"buckets": {"again": {}, "kept": {}}})
+
+    assert s3.get_bucket_cors(Bucket="again")["CORSRules"] == CORS["CORSRules"]
+    with pytest.raises(ClientError, match="NoSuchCORSConfiguration"):
+        s3.get_bucket_cors(Bucket="kept")

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::StatusCode;
+use kodiak_storage_api::Directory;
 use serde::{Deserialize, Serialize};
 
 use super::{Declaration, OUTDATED, Result};
@@ -25,11 +26,16 @@ pub(in crate::s3) struct Ledger {
     pub(in crate::s3) entities: BTreeMap<String, OwnedEntity>,
     pub(in crate::s3) keys: BTreeMap<String, OwnedKey>,
     pub(super) buckets: BTreeMap<String, OwnedSettings>,
+    /// When a run last wrote each bucket, in microseconds since 1970. It is [`BEING_WRITTEN`] until that run ends.
+    #[serde(default)]
+    pub(super) written: BTreeMap<String, u64>,
     /// The ID of the run that is changing buckets.
     pub(super) writer: Option<u64>,
     /// Rises with every write, including the writer's heartbeats.
     pub(super) sequence: u64,
 }
+
+pub(super) const BEING_WRITTEN: u64 = u64::MAX;
 
 pub(super) type OwnedSettings = BTreeMap<String, Origin>;
 
@@ -73,6 +79,15 @@ pub(in crate::s3) fn outdated(why: &str) -> S3Error {
 }
 
 impl Ledger {
+    /// The file's settings on a bucket. It has created none on a bucket that is newer than its last write.
+    pub(super) fn owned_settings(&self, name: &str, bucket: Option<&Directory>) -> OwnedSettings {
+        let mut settings = self.buckets.get(name).cloned().unwrap_or_default();
+        if bucket.zip(self.written.get(name)).is_some_and(|(bucket, time)| bucket.created.micros() > *time) {
+            settings.values_mut().for_each(|origin| *origin = Origin::Adopted);
+        }
+        settings
+    }
+
     /// The most that the newly revoked key pairs add to the stored size: 20 digits and a comma each.
     pub(in crate::s3) fn revoked_bytes_since(&self, earlier: &Ledger) -> u64 {
         21 * self.revoked.len().saturating_sub(earlier.revoked.len()) as u64

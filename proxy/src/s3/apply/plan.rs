@@ -131,7 +131,7 @@ impl Planner<'_> {
     async fn compare<'f>(&mut self, call: Call, node: &'f Node) -> Result<BucketPlan<'f>> {
         let front = self.front;
         let mut record = self.record(&call, node)?;
-        let earlier = self.iam.ledger.buckets.get(call.bucket());
+        let earlier = self.iam.ledger.owned_settings(call.bucket(), call.record.as_deref());
         if call.record.is_none() {
             self.report.add(Action::Create, format!("bucket {}", call.bucket()));
         }
@@ -142,7 +142,7 @@ impl Planner<'_> {
         let mut owned = OwnedSettings::new();
         for (name, setting) in SETTINGS {
             let item = format!("bucket {}: {name}", call.bucket());
-            let origin = earlier.and_then(|settings| settings.get(name)).copied();
+            let origin = earlier.get(name).copied();
             let Some(value) = node.get(name) else {
                 if let Some(origin) = origin.filter(|_| setting.is_set(&record)) {
                     headers.extend(self.withdraw(item, setting, origin));
@@ -329,9 +329,8 @@ impl Planner<'_> {
             }
             self.report.fail(plan.call.bucket(), &format!("replication: {}", error.message()));
             plan.replication = None;
-            let earlier =
-                self.iam.ledger.buckets.get(plan.call.bucket()).and_then(|it| it.get("replication"));
-            plan.owned.insert("replication".into(), earlier.copied().unwrap_or_default());
+            let earlier = self.iam.ledger.owned_settings(plan.call.bucket(), plan.call.record.as_deref());
+            plan.owned.insert("replication".into(), earlier.get("replication").copied().unwrap_or_default());
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::ledger::Ledger;
+use super::ledger::{BEING_WRITTEN, Ledger, OwnedSettings};
 use super::plan::{BucketPlan, Planner};
 use super::settings::Setting;
 use super::{ApplyReport, Declaration, Result};
@@ -150,8 +150,10 @@ impl S3Front {
             results = all => results,
         };
 
+        let now = self.store.clock().now().micros();
         let finish = |ledger: &mut Ledger| {
             ledger.writer = None;
+            ledger.written.extend(plans.iter().map(|plan| (plan.call.bucket().to_owned(), now)));
             for (plan, _) in plans.iter().zip(&results).filter(|(_, result)| result.is_ok()) {
                 ledger.buckets.insert(plan.call.bucket().to_owned(), plan.owned.clone());
             }
@@ -255,9 +257,17 @@ fn claim_buckets(ledger: &mut Ledger, file: &Declaration, plans: &[BucketPlan<'_
     ledger
         .buckets
         .retain(|name, _| file.root.get("buckets").is_some_and(|buckets| buckets.get(name).is_some()));
+    ledger.written.retain(|name, _| ledger.buckets.contains_key(name));
     for plan in plans {
         let name = plan.call.bucket();
-        let mut owned = ledger.buckets.remove(name).filter(|_| plan.has_work()).unwrap_or_default();
+        let mut owned = OwnedSettings::new();
+        if plan.has_work() {
+            owned = ledger.owned_settings(name, plan.call.record.as_deref());
+            ledger.written.insert(name.to_owned(), BEING_WRITTEN);
+        } else if let Some(time) = ledger.written.get_mut(name).filter(|time| **time == BEING_WRITTEN) {
+            // An interrupted run has completed this bucket.
+            *time = plan.after.created.micros();
+        }
         owned.extend(plan.owned.clone());
         ledger.buckets.insert(name.to_owned(), owned);
     }
