@@ -162,8 +162,8 @@ async fn find_login(app: &App, parts: &Parts, cookies: &[&str]) -> Result<(Arc<L
     {
         let _ = renewal.0.set(key.cookie(app)?);
     }
-    // Administrators need the health page most during an outage.
-    let refusal = outage.filter(|_| !matches!(parts.uri.path(), "/health" | "/logout"));
+    // The login may have ended, so the browser can only remove its cookie.
+    let refusal = outage.filter(|_| parts.uri.path() != "/logout");
     Ok((Arc::new(Login::new(Secret::new(""), key.into_session(app), claims.binding)), refusal))
 }
 

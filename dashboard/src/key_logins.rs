@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use crate::error::{Error, Result};
 use crate::i18n::t;
 
-/// Keeps the health page usable while the store does not respond.
+/// How long a page waits for a store that does not respond.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The holder of an S3 key. It selects what the pages offer, and the APIs make the real decisions.
@@ -93,5 +93,9 @@ async fn in_time<T>(operation: BoxFuture<'_, Result<T, String>>) -> Result<T> {
 }
 
 pub fn unavailable(cause: impl std::fmt::Display) -> Error {
-    Error::new(StatusCode::SERVICE_UNAVAILABLE, t("The object store is unavailable: {}").with(cause))
+    Error::new(
+        StatusCode::SERVICE_UNAVAILABLE,
+        t("The object store is unavailable: {}. An administrator can run kodiak status on a node.")
+            .with(cause),
+    )
 }

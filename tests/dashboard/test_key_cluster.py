@@ -89,15 +89,20 @@ def test_https_works_and_another_stores_cookie_does_not(cluster, new_node):
     assert client.status("GET", "/", headers={"Cookie": f"{name}={foreign}"}) == 401
 
 
-def test_an_administrator_reaches_health_without_a_quorum(cluster):
+def test_a_logged_out_cookie_opens_nothing_without_a_quorum(cluster):
     first, *others = cluster
     assert all(node.name in Client(first).log_in(root_key(first)).ok("GET", "/health").text for node in cluster)
+    logged_out = Client(first).log_in(root_key(first))
+    logged_out.ok("POST", "/logout")
     for node in others:
         node.kill()
 
     client = Client(first).log_in(root_key(first))
     assert client.status("GET", "/buckets") == 503
-    wait_until("the outage shows", lambda: "Critical" in client.ok("GET", "/health").text, interval=1)
+    health = logged_out("GET", "/health")
+    assert health.status_code == 503 and "kodiak status" in health.text
+    logout = Client(first).log_in(root_key(first))("POST", "/logout")
+    assert "Max-Age=0" in logout.headers["Set-Cookie"] and "could not record" in logout.text
     for node in others:
         node.up()
     wait_until("the login works again", lambda: client("GET", "/buckets").ok)
@@ -111,9 +116,9 @@ def test_an_administrator_can_log_in_to_a_full_store_and_delete(new_node):
     client = Client(node).log_in(root_key(node))
     assert client.status("PUT", f"/buckets/{bucket}/data?key=new", data=b"new") == 507
     client.ok("POST", f"/forms/objects/delete?id={bucket}&key=old", data={"none": ""})
-    logout = client("POST", "/logout")
-    assert "Max-Age=0" in logout.headers["Set-Cookie"]
-    assert "could not record" in logout.text
+    client.ok("GET", "/health")
+    client.ok("POST", "/logout")
+    assert client.status("GET", "/") == 401
 
 
 def test_a_login_with_an_old_root_secret_ends_with_the_overlap(new_node):

@@ -1,7 +1,7 @@
 //! Logins by S3 key.
 //!
 //! The encrypted cookie holds the whole login, so every node can serve it, and logging in writes nothing: an
-//! administrator must get in when the store is full or has no quorum. Only a logout is recorded in the store. Each
+//! administrator must get in when the store is full. Only a logout is recorded in the store. Each
 //! request checks that record and the key.
 //!
 //! The cookie has only a hash of the secret key. The cluster's secret, which encrypts it, is therefore not enough to

@@ -11,12 +11,14 @@ use kodiak_auth::{AuthError, Secret};
 use kodiak_dashboard::{KeyBackend, KeyHolder};
 use kodiak_proxy::s3::S3Front;
 use kodiak_proxy::store::{NewObject, Precondition, Store, StoreError};
-use kodiak_storage_api::{ObjectPath, PolicyIndex};
+use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex};
 use tokio::sync::OnceCell;
 
 use crate::control_plane::objects::ACCOUNT;
 
 const CONTAINER: &str = "dashboard";
+/// A full device accepts a record of at most this many bytes as metadata, so that a logout still takes effect.
+const MAX_SIZE_WHEN_FULL: usize = 8;
 
 pub struct Backend {
     store: Arc<Store>,
@@ -46,9 +48,12 @@ impl Backend {
         };
         let policy = *self.policy.get_or_try_init(create).await?;
         let mut upload = self.store.upload(ObjectPath::new(ACCOUNT, CONTAINER, name), policy, false);
-        upload.write(Bytes::from(value)).await?;
-        let object =
+        let mut object =
             NewObject { expires_at: Some(self.store.now() + lifetime.as_secs()), ..NewObject::default() };
+        if value.len() <= MAX_SIZE_WHEN_FULL {
+            object.listing.push((ObjectRecord::RESERVED.into(), "true".into()));
+        }
+        upload.write(Bytes::from(value)).await?;
         self.store.commit(upload.finish().await?, object, Precondition::None).await.map(drop)
     }
 }
