@@ -213,3 +213,15 @@ def test_members_apply_at_the_same_time(new_node):
     start(nodes[1], BAD)
     for node in nodes:
         assert [works(node, "key1"), works(node, "key10")] == [False, True]
+
+
+def test_a_start_warns_when_it_undoes_a_manual_change(new_node):
+    file = {"buckets": {"photos": {"tags": {"team": "web"}}}}
+    node = start(new_node(), file)
+    node.s3().put_bucket_tagging(Bucket="photos", Tagging={"TagSet": [{"Key": "team", "Value": "ops"}]})
+    assert "differs" not in node.log_text()
+
+    start(node, file)
+
+    [line] = (line for line in node.log_text().splitlines() if "differs from the unchanged file" in line)
+    assert "WARN" in line and "bucket photos: tags" in line

@@ -31,7 +31,7 @@ A small file (docs/apply.md has more):
       keys: [{access_key: app, secret_key: {env: APP_SECRET}}]
   end: true
 
-A store has one such file. Users, keys and settings that an earlier file created are removed if this one lacks them.")]
+An account has one such file. Users, keys and settings that an earlier file created are removed if this one lacks them.")]
 pub struct Apply {
     /// A YAML or JSON file.
     #[arg(env = "KODIAK_APPLY")]

@@ -14,7 +14,7 @@ use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
 use crate::config::layers::{FOLDERS, RECOVERED};
 use crate::config::settings::Settings;
 use crate::object_plane::standalone;
-use crate::output::say;
+use crate::output::{complain, say};
 
 /// The configuration until the folder is complete.
 pub const DRAFT: &str = "kodiak.toml.restoring";
@@ -72,6 +72,9 @@ pub fn rebuild(folder: &Path, kit: &Kit, paths: &[PathBuf]) -> Result<Vec<String
     if let Some(note) = note {
         say!("{note}");
     }
+    complain(format_args!(
+        "Warning: the root key pair is the one in the kit. If you have changed it since then, change it again."
+    ));
     Ok(missing.into_iter().map(|slot| slot.device).collect())
 }
 

@@ -104,7 +104,7 @@ impl Ledger {
         }
         if !file.rollback && (revision < highest || self.replaced.contains(&digest)) {
             return Err(outdated(&format!(
-                "A later file has replaced this one, which has revision {revision}. Set a revision above {highest}"
+                "The store has a later file, with revision {highest}. This file has revision {revision}. Set a revision above {highest}"
             )));
         }
 

@@ -78,6 +78,13 @@ impl S3Front {
                     "this file replaces another one. A node that starts with that one will skip it.".into(),
                 );
             }
+            if is_current && trigger == Trigger::Start {
+                let restored = report
+                    .changes()
+                    .map(|change| format!("the store differs from the unchanged file: {change}"));
+                let restored = Vec::from_iter(restored);
+                report.warnings.extend(restored);
+            }
 
             claim_buckets(&mut iam.ledger, file, &buckets);
             buckets.retain(BucketPlan::has_work);
