@@ -9,6 +9,7 @@ use clap::Args;
 use kodiak_host::Host;
 use kodiak_node::config::endpoints::Endpoints;
 use kodiak_node::config::host_folder as joined;
+use kodiak_node::config::layers::salvage;
 use kodiak_node::config::roles::Role;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::config::{data, running};
@@ -41,6 +42,12 @@ pub struct Down {
 pub fn run(arguments: Down) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
     if running::endpoints(&folder).is_some() {
+        let config = folder.join(data::CONFIG);
+        if config.exists()
+            && let Err(error) = Settings::load(&config)
+        {
+            complain(format_args!("Warning: correct the settings before the next start: {error:#}"));
+        }
         super::node::may_stop::warn_before_stop(&folder);
     }
 
@@ -104,14 +111,14 @@ fn host_settings(folder: &Path) -> kodiak_host::Settings {
     if joined::is_host(folder) {
         return joined::load(folder).map_or(default, |settings| settings.host);
     }
-    Settings::load(&folder.join(data::CONFIG)).map_or(default, |settings| settings.host)
+    salvage::settings(folder).map_or(default, |settings| settings.host)
 }
 
 /// Where this node exports volumes. Returns the default folder if the configuration is invalid.
 fn exports_folder(folder: &Path) -> Option<PathBuf> {
-    match Settings::load(&folder.join(data::CONFIG)) {
-        Ok(settings) => settings.volume.filter(|_| settings.roles.has(Role::Volume)).map(|own| own.exports),
-        Err(_) => Some(folder.join(kodiak_volume::Settings::default().exports)),
+    match salvage::settings(folder) {
+        Some(settings) => settings.volume.filter(|_| settings.roles.has(Role::Volume)).map(|own| own.exports),
+        None => Some(folder.join(kodiak_volume::Settings::default().exports)),
     }
 }
 

@@ -1,13 +1,14 @@
 //! `kodiak status`: the health of the store on one screen.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::Args;
-use kodiak_node::config::data;
+use kodiak_node::config::layers::salvage;
 use kodiak_node::config::settings::Settings;
+use kodiak_node::config::{data, running};
 use kodiak_node::health::{Health, MAX_USED_PERCENT, Summary, gather};
-use kodiak_node::output::say;
+use kodiak_node::output::{complain, say, with_causes};
 
 const EXAMPLES: &str = "Examples:
   kodiak status --data /srv/kodiak
@@ -40,9 +41,13 @@ pub struct Status {
 pub fn run(arguments: Status) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
     kodiak_node::checkpoint::restore::check_complete(&folder)?;
-    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    let (settings, mistake) = load_settings(&folder)?;
     let (placement, nodes) = gather(&folder, &settings)?;
-    let summary = Summary::assess(&folder, &settings, &placement, &nodes, arguments.max_used)?;
+    let mut summary = Summary::assess(&folder, &settings, &placement, &nodes, arguments.max_used)?;
+    if let Some(mistake) = mistake {
+        summary.add_invalid_settings(&settings.cluster.node, &mistake);
+    }
+
     if arguments.json {
         say!("{}", serde_json::to_string_pretty(&summary)?)
     } else {
@@ -53,4 +58,16 @@ pub fn run(arguments: Status) -> Result<()> {
         Health::Degraded => std::process::exit(2),
         Health::Critical => std::process::exit(3),
     }
+}
+
+/// A running node serves despite an invalid drop-in file, so that mistake is returned beside the other settings.
+fn load_settings(folder: &Path) -> Result<(Settings, Option<String>)> {
+    let error = match Settings::load(&folder.join(data::CONFIG)) {
+        Ok(settings) => return Ok((settings, None)),
+        Err(error) => error,
+    };
+    let mistake = with_causes(&error);
+    let settings = running::endpoints(folder).and_then(|_| salvage::settings(folder)).ok_or(error)?;
+    complain(format_args!("Warning: this report is made without the invalid settings: {mistake}"));
+    Ok((settings, Some(mistake)))
 }

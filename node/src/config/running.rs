@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 
 use crate::config::data;
 use crate::config::endpoints::{self, Endpoints};
+use crate::config::layers::salvage;
 use crate::config::settings::Settings;
 use crate::output::complain;
 
@@ -99,7 +100,7 @@ pub fn endpoints(folder: &Path) -> Option<Endpoints> {
 }
 
 fn endpoints_of_read_only(folder: &Path) -> Option<Endpoints> {
-    let settings = Settings::load(&folder.join(data::CONFIG)).ok()?;
+    let settings = salvage::settings(folder)?;
     let mut endpoints = process(folder, &settings)?.endpoints;
     if let Some((s3, user)) = endpoints.s3.as_mut().zip(settings.users.first()) {
         // The node may publish a newer root access key, whose secret is not in this configuration.

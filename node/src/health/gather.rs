@@ -17,10 +17,9 @@ use crate::query::Query;
 
 /// The newest rings, and the report of each node. Blocks, for some seconds if replicas differ.
 pub fn gather(folder: &Path, settings: &Settings) -> Result<(Placement, Vec<Node>)> {
-    if settings.cluster.folder.is_none() {
-        return standalone(folder, settings);
-    }
-    let mut operator = Operator::open(folder)?;
+    let Some(home) = &settings.cluster.folder else { return standalone(folder, settings) };
+    let address = crate::config::running::endpoints(folder).and_then(|endpoints| endpoints.cluster);
+    let mut operator = Operator::at(home, &settings.cluster, address)?;
     // With every node down, the stored map has to do.
     let _ = operator.refresh();
     for name in settings.cluster.peers.keys().filter(|name| operator.map().member(name).is_none()) {

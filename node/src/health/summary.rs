@@ -157,10 +157,26 @@ impl Summary {
             summary.findings.append(&mut transfers.findings);
         }
 
-        summary.findings.sort_by_key(|finding| Reverse(finding.severity));
-        summary.health = Health::of(&summary.findings);
-        summary.advice = summary.findings.iter().map(|finding| finding.message.clone()).collect();
+        summary.conclude();
         Ok(summary)
+    }
+
+    /// Adds a mistake in a running node's settings, unless the node has tried to reload them and reports it itself.
+    pub fn add_invalid_settings(&mut self, node: &str, error: &str) {
+        let subject = format!("Node {node}:");
+        if !self.advice.iter().any(|message| message.starts_with(&subject) && message.contains(error)) {
+            self.add(
+                Code::SETTINGS_NOT_APPLIED,
+                format!("{subject} its next start would fail ({error}). Correct the settings."),
+            );
+            self.conclude();
+        }
+    }
+
+    fn conclude(&mut self) {
+        self.findings.sort_by_key(|finding| Reverse(finding.severity));
+        self.health = Health::of(&self.findings);
+        self.advice = self.findings.iter().map(|finding| finding.message.clone()).collect();
     }
 
     pub(super) fn node_count(&self) -> usize {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Args;
 use kodiak_node::config::data;
+use kodiak_node::config::layers::salvage;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::health::gather;
 use kodiak_node::health::stop::{StopVerdict, may_stop};
@@ -83,7 +84,7 @@ pub fn run(arguments: MayStop) -> Result<()> {
 
 /// Warns if the cluster cannot spare the member in `folder`. Stopping a standalone node is an obvious outage.
 pub fn warn_before_stop(folder: &Path) {
-    let settings = Settings::load(&folder.join(data::CONFIG)).ok();
+    let settings = salvage::settings(folder);
     let Some(settings) = settings.filter(|settings| settings.cluster.folder.is_some()) else { return };
 
     let folder = folder.to_owned();

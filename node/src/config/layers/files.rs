@@ -56,7 +56,7 @@ pub fn drop_ins(folder: &Path) -> Result<Entries> {
 fn merge_files(source: &Path, shown: &Path) -> Result<Entries> {
     let mut entries = Entries::default();
     for file in list(source)? {
-        if file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml")) {
+        if is_toml(&file) {
             // Docker creates a directory in place of a missing file, and a pipe would block.
             ensure!(file.is_file(), "{} is not a regular file, or is a broken link", file.display());
             entries.merge(&parse(&shown.join(file.strip_prefix(source)?), &read(&file)?)?);
@@ -64,6 +64,20 @@ fn merge_files(source: &Path, shown: &Path) -> Result<Entries> {
     }
     entries.0.iter_mut().for_each(|entry| restore_integers(&mut entry.value));
     Ok(entries)
+}
+
+/// Like [`drop_ins`], but skips what cannot be read or parsed.
+pub fn readable_drop_ins(folder: &Path) -> Entries {
+    let mut entries = Entries::default();
+    for file in list(folder).unwrap_or_default().iter().filter(|file| is_toml(file) && file.is_file()) {
+        entries.merge(&read(file).and_then(|text| parse(file, &text)).unwrap_or_default());
+    }
+    entries.0.iter_mut().for_each(|entry| restore_integers(&mut entry.value));
+    entries
+}
+
+fn is_toml(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("toml"))
 }
 
 /// Helm writes every number as a float. Keys that take a float also take an integer.

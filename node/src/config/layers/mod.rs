@@ -5,6 +5,7 @@ mod environment;
 mod files;
 pub mod inherited;
 pub mod listing;
+pub mod salvage;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
