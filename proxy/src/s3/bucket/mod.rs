@@ -185,7 +185,10 @@ impl S3Front {
         let policy = self.chosen_policy(call, wanted.location.as_deref())?;
         let (account, bucket) = (call.account(), call.bucket());
         match self.store.container(account, bucket).await {
-            Ok(_) => return Err(S3Error::bucket_exists().with("BucketName", bucket)),
+            Ok(_) => {
+                self.store.ensure_listed(account, bucket).await?;
+                return Err(S3Error::bucket_exists().with("BucketName", bucket));
+            }
             Err(StoreError::NoContainer) => {}
             Err(error) => return Err(error.into()),
         }

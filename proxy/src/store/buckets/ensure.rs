@@ -23,7 +23,8 @@ impl Store {
     ) -> Result<(), StoreError> {
         match self.container(account, name).await {
             Err(StoreError::NoContainer) => {}
-            found => return found.map(drop),
+            Err(error) => return Err(error),
+            Ok(_) => return self.ensure_listed(account, name).await,
         }
         if self.bucket_names() == BucketNames::Global && !self.claim_bucket_name(account, name).await? {
             return Err(StoreError::Refused("another account has a bucket of this name".into()));

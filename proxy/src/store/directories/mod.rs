@@ -73,6 +73,7 @@ impl Store {
         let path = found.name.clone();
         let (account, container) = path.split_once('/').ok_or(StoreError::NoContainer)?;
         self.write_container(account, container, DirectoryChange::Merge(Box::new(found))).await?;
+        self.ensure_listed(account, container).await?;
         if headers.is_empty() { Ok(()) } else { self.update_container(account, container, headers).await }
     }
 

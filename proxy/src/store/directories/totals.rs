@@ -37,6 +37,17 @@ impl Store {
         if shown == is { Ok(()) } else { self.report_totals(&info).await }
     }
 
+    /// Completes a creation that was interrupted between the container's record and its listing entry. No background
+    /// job does that while the container is empty.
+    pub(crate) async fn ensure_listed(&self, account: &str, container: &str) -> Result<(), StoreError> {
+        // Many clients create their bucket before each upload. That must work while the account's listing is down.
+        let entry = Box::pin(self.account_row(account, container)).await;
+        if entry.is_ok_and(|entry| entry.is_none_or(|row| row.deleted)) {
+            Box::pin(self.confirm_totals(&format!("{account}/{container}"))).await?;
+        }
+        Ok(())
+    }
+
     /// Makes the account show a container as it is, or that it is gone. Others may do the same for what they
     /// have seen: each writes a row newer than the one that is there, and then looks whether it is still
     /// true. Whoever writes last makes it so.
