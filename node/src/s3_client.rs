@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use hyper::{Method, Request, Uri};
+use hyper::{Method, Request, StatusCode, Uri};
 use kodiak_auth::Secret;
 use kodiak_proxy::s3::AdminClient;
 
@@ -99,7 +99,12 @@ impl Target {
             let body = response.bytes().await.context("cannot read the response")?;
             if !status.is_success() {
                 let unknown = || format!("{} responded with {status}", client.endpoint);
-                bail!(AdminClient::describe_error(&body).unwrap_or_else(unknown));
+                let error = AdminClient::describe_error(&body).unwrap_or_else(unknown);
+                if status == StatusCode::SERVICE_UNAVAILABLE {
+                    let advice = "Run `kodiak status` on a node to see whether nodes or disks are down";
+                    bail!("{}. {advice}.", error.trim_end_matches('.'));
+                }
+                bail!(error);
             }
             Ok(body.to_vec())
         })

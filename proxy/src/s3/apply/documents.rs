@@ -29,6 +29,7 @@ const LISTS: [(&str, &str); 16] = [
 /// The fields of a notification that have another name in XML.
 const RENAMED: [(&str, &str); 4] =
     [("TopicArn", "Topic"), ("QueueArn", "Queue"), ("LambdaFunctionArn", "CloudFunction"), ("Key", "S3Key")];
+const SIZES: [&str; 2] = ["ObjectSizeGreaterThan", "ObjectSizeLessThan"];
 pub(super) const LIFECYCLE: &str = "LifecycleConfiguration";
 pub(super) const NOTIFICATION: &str = "NotificationConfiguration";
 pub(super) const REPLICATION: &str = "ReplicationConfiguration";
@@ -68,12 +69,22 @@ fn name_rules(document: &mut Node, field: &str) {
 }
 
 fn write(xml: &mut Xml, root: &str, element: &str, node: &Node) -> Result {
+    if SIZES.contains(&element) {
+        let bytes = node
+            .number()
+            .map_err(|_| node.error(format!("{element} takes a number of bytes, without a unit.")))?;
+        xml.element(element, &bytes.to_string());
+        return Ok(());
+    }
     if let Content::Text(text) = &node.content {
         xml.element(element, text);
         return Ok(());
     }
     xml.open(element);
     for (name, value) in node.entries()? {
+        if root == LIFECYCLE && name == "Filter" {
+            check_filter(value)?;
+        }
         if let Some((_, repeated)) = LISTS.iter().find(|(list, _)| list == name) {
             let mut items = Xml::fragment();
             node.list(name)?.iter().try_for_each(|item| write(&mut items, root, repeated, item))?;
@@ -95,6 +106,31 @@ fn write(xml: &mut Xml, root: &str, element: &str, node: &Node) -> Result {
         }
     }
     xml.close(element);
+    Ok(())
+}
+
+/// The XML parser would refuse these mistakes in a lifecycle rule's filter without saying what it expects.
+fn check_filter(filter: &Node) -> Result {
+    if filter.entries().is_err() {
+        return Err(filter.error("A Filter is a map, such as {Prefix: logs/}. Use {} for all objects."));
+    }
+    filter.allow_only(&["Prefix", "Tag", SIZES[0], SIZES[1], "And"])?;
+    if let Some(and) = filter.get("And") {
+        and.allow_only(&["Prefix", "Tags", SIZES[0], SIZES[1]])?;
+    }
+
+    let conditions = filter.get("And").unwrap_or(filter);
+    if let Some(prefix) = conditions.get("Prefix").filter(|prefix| prefix.text().is_err()) {
+        return Err(prefix.error("A Filter has one Prefix. Write a rule for each prefix."));
+    }
+    for tag in conditions.list("Tags")?.iter().chain(conditions.get("Tag")) {
+        if tag.get("Key").is_none() {
+            return Err(
+                tag.error("Write a tag as {Key: NAME, Value: VALUE}, and several as And: {Tags: [...]}.")
+            );
+        }
+        tag.allow_only(&["Key", "Value"])?;
+    }
     Ok(())
 }
 

@@ -16,7 +16,7 @@ use super::report::Action;
 use super::run::{CONCURRENT_BUCKETS, Trigger};
 use super::settings::{Difference, Headers, SETTINGS, Setting, set_header};
 use super::{ApplyReport, Result};
-use crate::access::{Acl, Ownership, PublicAccessBlock, account_of};
+use crate::access::{Acl, Grantee, Ownership, PublicAccessBlock, account_of};
 use crate::logging::Logging;
 use crate::policy::Policy;
 use crate::s3::S3Front;
@@ -86,6 +86,9 @@ impl Planner<'_> {
             for (call, (_, node)) in try_join_all(reads).await?.into_iter().zip(batch) {
                 let mut plan = self.compare(call, node).await?;
                 self.check(&mut plan, declared).await?;
+                if plan.changed.contains(&Setting::Acl) {
+                    self.warn_of_grantees(&plan).await;
+                }
                 plan.is_unlisted = plan.call.record.is_some() && !listed.contains(plan.call.bucket());
                 plans.push(plan);
             }
@@ -223,6 +226,19 @@ impl Planner<'_> {
             return Err(plan.node.error("Another account has claimed this bucket name. Choose another."));
         }
         Ok(())
+    }
+
+    /// An unknown grantee is no mistake, because users outside the file come and go while it stays the same.
+    async fn warn_of_grantees(&mut self, plan: &BucketPlan<'_>) {
+        let mut seen = BTreeSet::new();
+        for grant in Acl::of_bucket(&plan.after).grants {
+            if let Grantee::User(id) = grant.grantee
+                && seen.insert(id.clone())
+                && let Some(doubt) = Box::pin(self.iam.doubt_grantee(self.front, &id)).await
+            {
+                self.report.warnings.push(format!("bucket {}: the grantee {id} {doubt}", plan.call.bucket()));
+            }
+        }
     }
 
     /// Checks a new value against the bucket's other settings and the rest of the store.

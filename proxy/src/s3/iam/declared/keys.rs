@@ -171,6 +171,10 @@ impl Merge<'_> {
             None => self.encrypt(id, secret.ok_or_else(missing)?)?,
         };
         new.active = key.active && !is_deactivated;
+        // Not a mistake: a file that was valid must still apply after one of its keys has expired.
+        if new.active && limits.expires.is_some_and(|expiry| expiry <= self.now) {
+            self.report.warnings.push(format!("{name} has expired. Change `expires`, or remove the key."));
+        }
         new.imported = new.imported.map(|imported| ImportedKey { secret: imported.secret, ..limits });
         self.store_key(key, new, name)
     }

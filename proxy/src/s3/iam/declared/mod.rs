@@ -15,6 +15,7 @@ use kodiak_auth::Principal;
 
 use super::accounts::{self, Account, damaged};
 use super::api::{Operation, Request};
+use super::credentials::SESSION_KEY_PREFIX;
 use super::records::{KeyVersion, Kind, Record, Records};
 use super::wire::{Params, compile};
 use super::{Issuers, Keys, Result};
@@ -23,6 +24,7 @@ use crate::s3::S3Front;
 use crate::s3::apply::ledger::Ledger;
 use crate::s3::apply::{ApplyReport, Declaration};
 use crate::s3::error::S3Error;
+use crate::s3::keys::is_limited;
 use crate::s3::xml::Xml;
 
 /// The sections of the file. An entity refers only to those of earlier sections.
@@ -78,6 +80,26 @@ impl IamPlan {
         self.unclaimed.is_empty()
             && self.ledger == stored.records.declared
             && self.records.entities == stored.records.entities
+    }
+
+    /// Why an ACL's grantee `ACCOUNT:USER` seems to match nobody. The proxy cannot look up Keystone's users.
+    pub(in crate::s3) async fn doubt_grantee(&self, front: &S3Front, id: &str) -> Option<&'static str> {
+        let (account, user) = id.split_once(':').filter(|(account, _)| *account != "*")?;
+        let account = format!("AUTH_{account}");
+        if user == "*" {
+            let is_unknown = front.authenticator.is_suspended(&account).await.ok()?;
+            return is_unknown
+                .then_some("names no known account. Correct it, unless it is a Keystone project.");
+        }
+
+        let stored = front.iam_account(account_number(&account)).await.ok()?;
+        if stored.records.entities.contains_key(user) || front.is_known(id).await.ok()? {
+            None
+        } else if account == self.records.account && self.records.named(Kind::User, user).is_some() {
+            Some("does not match the IAM user of that name. Give the user a policy instead.")
+        } else {
+            Some("is not a configured user. Correct it, unless it is a Keystone user.")
+        }
     }
 
     /// A policy may deny a user that the same file creates.
@@ -211,7 +233,17 @@ impl S3Front {
                 continue;
             }
             if self.is_key_taken(&key.id, number, &index.records).await? {
-                return Err(key.node.error("The access key is in use, or has the form of a generated key."));
+                let why = if self.is_reserved(&key.id) {
+                    "is in use as the root key, or by a user in the node's settings"
+                } else if key.id.starts_with(SESSION_KEY_PREFIX) || is_limited(&key.id) {
+                    "has the form of a generated key"
+                } else {
+                    "is in use by another account, an EC2 credential or the root user"
+                };
+                return Err(key
+                    .node
+                    .require("access_key")?
+                    .error(format!("The access key {why}. Choose another.")));
             }
             unclaimed.extend((!is_claimed).then(|| key.id.clone()));
         }
