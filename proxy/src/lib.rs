@@ -10,6 +10,7 @@
 
 mod access;
 pub mod audit;
+mod fairness;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod http;
@@ -17,6 +18,7 @@ pub mod large;
 mod logging;
 mod memory;
 mod policy;
+pub mod rate_limits;
 pub mod s3;
 pub mod server;
 mod stages;

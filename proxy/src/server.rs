@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::fairness::Scheduler;
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
 use crate::{logging, stages};
 use meters::Meters;
@@ -112,6 +113,7 @@ struct Shared {
     fronts: Fronts,
     settings: ServerSettings,
     large_reads: LargeReads,
+    scheduler: Scheduler,
 }
 
 /// Serves until `stop` changes, then lets requests under way end.
@@ -138,7 +140,14 @@ pub async fn serve_on(
         drain: Duration::from_secs(settings.drain),
     };
     let (swift, s3) = (Meters::new(fronts.swift.name()), Meters::new(fronts.s3.name()));
-    let shared = Arc::new(Shared { swift, s3, fronts, settings, large_reads: LargeReads::default() });
+    let shared = Arc::new(Shared {
+        swift,
+        s3,
+        fronts,
+        settings,
+        large_reads: LargeReads::default(),
+        scheduler: Scheduler::new(),
+    });
     listener.run(limits, stop, move |accepted| boxed_connection(shared.clone(), accepted)).await;
 }
 
@@ -164,7 +173,7 @@ async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: 
         .max_headers(MAX_HEADERS)
         .max_buf_size(READ_BUFFER)
         .serve_connection(TokioIo::new(Socket::new(stream, shared.large_reads.clone())), service);
-    if let Err(error) = wakeups::repoll(std::pin::pin!(shutdown.watch(connection))).await {
+    if let Err(error) = shared.scheduler.run(address.ip(), std::pin::pin!(shutdown.watch(connection))).await {
         tracing::debug!(peer = %address, %error, "connection ended");
     }
 }

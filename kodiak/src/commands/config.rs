@@ -37,7 +37,7 @@ pub struct Config {
 
 #[derive(Subcommand, Debug)]
 enum ConfigCommand {
-    /// Apply changed remotes, issuers, webhooks and the log level to the running node.
+    /// Apply changed remotes, issuers, webhooks, rate limits and the log level to the running node.
     #[command(after_help = RELOAD)]
     Reload(show::Options),
     /// Validate a configuration file, with its rings, devices, keys, listen addresses and services.

@@ -146,6 +146,7 @@ pub fn settings(
             webhooks: Default::default(),
             issuers: Default::default(),
             remotes: Default::default(),
+            rate_limits: Default::default(),
             lifecycle: Default::default(),
             token_life: 86_400,
             listing_rows: LISTING_ROWS,

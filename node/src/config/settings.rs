@@ -30,6 +30,7 @@ pub use checkpoint::CheckpointSettings;
 pub use issuer::IssuerSettings;
 pub use keystone_roles::RoleSettings;
 pub use log::LogSettings;
+pub use rate_limit::RateLimitSettings;
 pub use remote::RemoteSettings;
 pub use s3::S3Section;
 pub use tls::{ForwardingSettings, TlsSettings};
@@ -43,6 +44,7 @@ pub mod host;
 mod issuer;
 mod keystone_roles;
 mod log;
+mod rate_limit;
 mod remote;
 mod s3;
 pub mod services;
@@ -242,6 +244,9 @@ pub struct ProxySettings {
     /// The stores for imports and replication, by name.
     #[serde(default, rename = "remote", skip_serializing_if = "BTreeMap::is_empty")]
     pub remotes: BTreeMap<String, RemoteSettings>,
+    /// Fixed limits on the requests and bytes of accounts and access keys, by name.
+    #[serde(default, rename = "rate_limit", skip_serializing_if = "BTreeMap::is_empty")]
+    pub rate_limits: BTreeMap<String, RateLimitSettings>,
     /// The job that applies lifecycle rules.
     #[serde(default, skip_serializing_if = "LifecycleSettings::is_default")]
     pub lifecycle: LifecycleSettings,
@@ -251,6 +256,15 @@ pub struct ProxySettings {
     /// Rows from which on a listing, or a part of one, is split in two: at least 100; 0 is never. Default 1,000,000.
     #[serde(default = "listing_rows")]
     pub listing_rows: u64,
+}
+
+impl ProxySettings {
+    fn check_named_sections(&self) -> Result<()> {
+        self.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
+        self.remotes.iter().try_for_each(|(name, remote)| remote.check(name))?;
+        self.rate_limit_rules()?;
+        Ok(())
+    }
 }
 
 /// From so many rows on a listing is split, if nothing else is configured.
@@ -451,8 +465,7 @@ impl Settings {
         if self.compute.is_some() || self.network.is_some() {
             self.host.check(&host::host_role(self)).map_err(anyhow::Error::msg)?;
         }
-        self.proxy.webhooks.iter().try_for_each(|(name, webhook)| webhook.check(name))?;
-        self.proxy.remotes.iter().try_for_each(|(name, remote)| remote.check(name))?;
+        self.proxy.check_named_sections()?;
         website::check(self)?;
         self.checkpoint.iter().try_for_each(|own| own.check(self))?;
         host::check_ovn_failover(self)?;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result};
 use async_trait::async_trait;
 use kodiak_auth::{ClusterSecret, FixedUsers, TokenLife};
 use kodiak_listener::Listener;
+use kodiak_proxy::rate_limits::RateLimits;
 use kodiak_proxy::s3::{HealthCheck, S3Front};
 use kodiak_proxy::server::{self, Fronts, ServerSettings};
 use kodiak_proxy::store::Store;
@@ -29,6 +30,7 @@ pub struct Proxy {
     swift: Arc<SwiftFront>,
     pub(crate) s3: Arc<S3Front>,
     server: ServerSettings,
+    rate_limits: Arc<RateLimits>,
 }
 
 impl Proxy {
@@ -55,16 +57,18 @@ impl Proxy {
         s3.trust_issuers(sources.reloader.issuers.clone());
         s3.serve_websites(proxy.website.front());
         s3.serve_website_hosts(proxy.website.hosts.clone());
+        let rate_limits = sources.reloader.rate_limits.clone();
         s3.serve_health(sources);
         if !proxy.s3.check_region {
             s3.accept_any_region();
         }
-        Ok(Proxy { listener, dashboard: None, swift, s3, server: proxy.server.clone() })
+        Ok(Proxy { listener, dashboard: None, swift, s3, server: proxy.server.clone(), rate_limits })
     }
 
     /// Serves until `stopped` changes, then drains the connections.
     pub async fn serve(self, stopped: watch::Receiver<bool>) {
-        let fronts = Fronts { swift: self.swift, s3: self.s3 };
+        let fronts =
+            Fronts { swift: self.rate_limits.enforce(self.swift), s3: self.rate_limits.enforce(self.s3) };
         let Some(dashboard) = self.dashboard else {
             return server::serve_on(self.listener, fronts, self.server, stopped).await;
         };

@@ -1,4 +1,4 @@
-//! Applies changed remotes, issuers, webhooks and log levels to a running node.
+//! Applies changed remotes, issuers, webhooks, rate limits and log levels to a running node.
 
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kodiak_proxy::rate_limits::RateLimits;
 use kodiak_proxy::s3::S3Front;
 use kodiak_service::log::Log;
 use parking_lot::Mutex;
@@ -29,8 +30,9 @@ use crate::metrics::Sources;
 const REMOTES: &str = "proxy.remote";
 const ISSUERS: &str = "proxy.issuer";
 const WEBHOOKS: &str = "proxy.webhook";
+const RATE_LIMITS: &str = "proxy.rate_limit";
 const LOG: &str = "log";
-const SECTIONS: [&str; 4] = [REMOTES, ISSUERS, WEBHOOKS, LOG];
+const SECTIONS: [&str; 5] = [REMOTES, ISSUERS, WEBHOOKS, RATE_LIMITS, LOG];
 const POLL: Duration = Duration::from_secs(1);
 
 /// How the sources differ from what the node uses.
@@ -47,6 +49,7 @@ pub struct Changes {
 pub struct Reloader {
     log: Log,
     pub(crate) issuers: Arc<AllowedIssuers>,
+    pub(crate) rate_limits: Arc<RateLimits>,
     /// Weak, because the front end holds the [`Sources`].
     pub(crate) front: OnceLock<Weak<S3Front>>,
     settings: Mutex<Arc<Settings>>,
@@ -60,11 +63,11 @@ struct Applied {
     /// The [`values`] at the start.
     values: Entries,
     /// See [`sections`].
-    sections: [Value; 4],
+    sections: [Value; 5],
 }
 
 /// Each of the [`SECTIONS`], with the contents of the files that it names.
-fn sections(Settings { proxy, log, .. }: &Settings) -> [Value; 4] {
+fn sections(Settings { proxy, log, .. }: &Settings) -> [Value; 5] {
     let read = |file: &Option<PathBuf>| file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
     let remotes: Vec<_> = proxy.remotes.values().map(|it| read(&it.ca_file)).collect();
     let issuers: Vec<_> = proxy.issuers.values().map(|it| [read(&it.ca_file), read(&it.jwks_file)]).collect();
@@ -73,6 +76,7 @@ fn sections(Settings { proxy, log, .. }: &Settings) -> [Value; 4] {
         json!([proxy.remotes, remotes]),
         json!([proxy.issuers, issuers]),
         json!([proxy.webhooks, webhooks]),
+        json!(proxy.rate_limits),
         json!(log),
     ]
 }
@@ -86,9 +90,12 @@ fn build_issuers(settings: &Settings) -> Result<AllowedIssuers> {
 impl Reloader {
     pub(crate) fn new(settings: &Settings, log: Log) -> Result<Reloader> {
         let applied = Applied { values: values(&settings.layers.settings()?)?, sections: sections(settings) };
+        let rate_limits = Arc::new(RateLimits::default());
+        rate_limits.replace(settings.proxy.rate_limit_rules()?);
         Ok(Reloader {
             log,
             issuers: Arc::new(build_issuers(settings)?),
+            rate_limits,
             front: OnceLock::new(),
             settings: Mutex::new(Arc::new(settings.clone())),
             applied: Mutex::new(applied),
@@ -157,12 +164,14 @@ impl Sources {
         settings.proxy.remotes = new.proxy.remotes;
         settings.proxy.issuers = new.proxy.issuers;
         settings.proxy.webhooks = new.proxy.webhooks;
+        settings.proxy.rate_limits = new.proxy.rate_limits;
         settings.log = new.log;
 
         let contents = sections(&settings);
         let remotes = remote_stores::build(&settings)?;
         let issuers = build_issuers(&settings)?;
         let webhooks = webhooks::build(&settings.proxy.webhooks)?;
+        let rate_limits = settings.proxy.rate_limit_rules()?;
         let shared = self.membership.as_ref().map(|_| Shared::of(&settings)?.text()).transpose()?;
         let front = reloader.front.get().and_then(Weak::upgrade).context("the node is stopping")?;
         let mut checkpoints = self.checkpoints.get();
@@ -183,6 +192,9 @@ impl Sources {
         }
         if has_changed(WEBHOOKS) {
             self.losses.store.replace_webhooks(webhooks);
+        }
+        if has_changed(RATE_LIMITS) {
+            reloader.rate_limits.replace(rate_limits);
         }
         if has_changed(LOG) {
             crate::process::set_log_filter(&reloader.log, &settings.log);

@@ -13,6 +13,7 @@ use metrics::Counter;
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
 
+use crate::rate_limits::Throttled;
 use crate::store::StoreError;
 
 /// The body of an answer.
@@ -56,6 +57,7 @@ enum Source {
     Incoming { body: hyper::body::Incoming, received: Counter },
     Full(Full<Bytes>),
     Pieces { pieces: Pieces, left: Option<u64> },
+    Throttled(Box<Throttled<RequestBody>>),
 }
 
 /// Bytes that another part of the program sends, or why there are no more.
@@ -87,6 +89,10 @@ impl RequestBody {
         let source = Source::Pieces { pieces, left: length };
         // Whoever sends the pieces has its own patience with the client.
         RequestBody { source, patience: Duration::MAX, idle: None }
+    }
+
+    pub(crate) fn throttled(body: Throttled<RequestBody>) -> RequestBody {
+        RequestBody { source: Source::Throttled(Box::new(body)), patience: Duration::MAX, idle: None }
     }
 
     /// Its length, where it is known.
@@ -126,6 +132,11 @@ impl RequestBody {
 
     /// Reads on in the background while the answer is sent, for a client that sends all before it listens.
     pub fn linger(mut self) {
+        // Pacing a refused body would only keep the client from seeing the error.
+        if let Source::Throttled(body) = self.source {
+            body.into_unread().linger();
+            return;
+        }
         if self.is_end_stream() {
             return;
         }
@@ -170,6 +181,7 @@ impl Body for RequestBody {
                 polled
             }
             Source::Full(body) => return Pin::new(body).poll_frame(cx).map_err(|never| match never {}),
+            Source::Throttled(body) => return Pin::new(&mut **body).poll_frame(cx),
             Source::Pieces { left: Some(0), .. } => return Poll::Ready(None),
             Source::Pieces { pieces, left } => {
                 return pieces.poll_recv(cx).map(|piece| match piece {
@@ -195,6 +207,7 @@ impl Body for RequestBody {
         match &self.source {
             Source::Incoming { body, .. } => body.is_end_stream(),
             Source::Full(body) => body.is_end_stream(),
+            Source::Throttled(body) => body.is_end_stream(),
             Source::Pieces { left, .. } => *left == Some(0),
         }
     }
@@ -203,6 +216,7 @@ impl Body for RequestBody {
         match &self.source {
             Source::Incoming { body, .. } => body.size_hint(),
             Source::Full(body) => body.size_hint(),
+            Source::Throttled(body) => body.size_hint(),
             Source::Pieces { left, .. } => left.map(SizeHint::with_exact).unwrap_or_default(),
         }
     }

@@ -61,7 +61,7 @@ impl Call {
         settings: &S3Settings,
         sender: Sender,
     ) -> Result<Call, S3Error> {
-        let Sender { principal, scope, identity, signature, payload, verified } = sender;
+        let Sender { principal, scope, identity, signature, payload, verified, .. } = sender;
         let path = percent_decode_str(parts.uri.path()).decode_utf8();
         let path = path.map_err(|_| S3Error::invalid_uri())?;
         if path.contains('\0') {

@@ -6,6 +6,7 @@ use http::{Response, StatusCode};
 
 use super::xml::Xml;
 use crate::http::{PayloadError, RequestBodyError, ResponseBody, empty, full};
+use crate::rate_limits::SlowDown;
 use crate::store::{StoreError, WriteError};
 
 /// An answer that is not a success. Source of codes and statuses: the API's "Error responses".
@@ -174,6 +175,12 @@ impl OrDefault for Result<Response<ResponseBody>, http::Error> {
             *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
             response
         })
+    }
+}
+
+impl From<SlowDown> for S3Error {
+    fn from(_: SlowDown) -> S3Error {
+        S3Error::slow_down()
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod access;
 mod acl;
+mod admission;
 mod apply;
 mod audit;
 mod auth;
@@ -182,16 +183,21 @@ impl S3Front {
             return Box::pin(self.answer_iam(parts, query, body, id)).await;
         }
         minio::refuse_event_stream(&query)?;
-        let sender = match self.authenticate(&mut parts, &query).await {
+        let mut sender = match self.authenticate(&mut parts, &query).await {
             Ok(sender) => sender,
             Err(error) => Box::pin(self.authenticate_again(&mut parts, &query, error)).await?,
         };
+        let access_key = std::mem::take(&mut sender.access_key);
+        let is_probe = matches!(self.minio_route(&parts), Some(minio::Route::Health(_)));
         let mut call = Call::new(parts, query, &self.settings, sender)?;
         if call.is_read() {
             crate::stages::next().await;
         }
         if call.bucket.is_none() && ADMIN_ROUTES.iter().any(|route| call.has(route)) {
             return Box::pin(self.answer_admin(&call, body)).await;
+        }
+        if !is_probe {
+            admission::admit(&call, &access_key).await?;
         }
         if call.key.is_none() && call.has(remote::REPLICA_ROUTE) {
             return Box::pin(self.serve_replica(&mut call, body)).await;
@@ -212,6 +218,9 @@ impl S3Front {
             Box::pin(self.refuse_existing_bucket(&call)).await?;
         }
         self.authorize_request(&mut call, operation, body).await?;
+        if call.is_anonymous() && !is_probe && crate::rate_limits::is_active() {
+            return Box::pin(self.dispatch_anonymous(operation, &call, body)).await;
+        }
         // The future of `dispatch` is as large as its largest handler, and would be allocated for every request.
         match operation {
             Operation::GetObject => self.get_object(&call).await,

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 
 use crate::http::{PayloadError, RequestBodyError, ResponseBody, full};
+use crate::rate_limits::SlowDown;
 use crate::store::{KeyError, StoreError, WriteError};
 
 /// An answer that is not a success.
@@ -134,6 +135,13 @@ impl From<KeyError> for SwiftError {
             }
             error => StoreError::from(error).into(),
         }
+    }
+}
+
+impl From<SlowDown> for SwiftError {
+    fn from(_: SlowDown) -> SwiftError {
+        SwiftError::new(StatusCode::SERVICE_UNAVAILABLE, "Please reduce your request rate.")
+            .with(http::header::RETRY_AFTER, "1")
     }
 }
 

@@ -146,6 +146,9 @@ impl SwiftFront {
                 return Err(Outcome::invalid("max file count exceeded"));
             }
             let scope = self.form_scope(call, fields, keys)?;
+            if files == 1 && crate::rate_limits::admit(call.account(), "", call.container()).await.is_err() {
+                return Err(Outcome::new(StatusCode::SERVICE_UNAVAILABLE, "please reduce your request rate"));
+            }
             let put = form_put(call, scope, (fields, &part, filename))?;
             self.form_file(&put, fields.number("max_file_size")?, &mut form).await?;
         }

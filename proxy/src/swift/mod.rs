@@ -117,6 +117,12 @@ impl SwiftFront {
         if temp_url.is_none() && form.is_none() {
             call.principal = self.authenticate(&call).await.inspect_err(|_| audit::describe(&call))?;
         }
+        let (account, user) = match &call.principal {
+            Some(principal) => (principal.account.as_str(), principal.user.as_str()),
+            None if temp_url.is_some() => (call.account(), ""),
+            None => ("", ""),
+        };
+        crate::rate_limits::admit(account, user, call.container()).await?;
         let mut answer = match form {
             Some(boundary) => self.form_post(&call, &boundary, body).await,
             None => self.dispatch(&call, body).await,

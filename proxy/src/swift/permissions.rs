@@ -154,6 +154,9 @@ impl SwiftFront {
     ) -> Result<Verdict, SwiftError> {
         let policy = self.store.setting::<Policy>(container)?;
         let verdict = check.decide(&self.store, call, container, policy.as_deref());
+        if verdict == Verdict::Allowed && call.principal.is_none() {
+            crate::rate_limits::charge(call.account()).await?;
+        }
         if verdict != Verdict::NotGranted || call.principal.is_none() || call.level.get().is_some() {
             return Ok(verdict);
         }

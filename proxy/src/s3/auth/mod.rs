@@ -21,6 +21,7 @@ use super::error::S3Error;
 use crate::access::Requester;
 use crate::http::header;
 use crate::policy::{Identity, Scope, Signature, SignaturePlace};
+use crate::rate_limits;
 use sigv4::{Claim, Payload, Verified};
 
 pub(super) const SESSION_TOKEN: &str = "x-amz-security-token";
@@ -52,6 +53,8 @@ pub(super) fn session_token<'a>(parts: &'a Parts, query: &'a [(String, String)])
 
 /// The sender of a request, and what its signature says of the body.
 pub(super) struct Sender {
+    /// Empty unless the signature is in the headers or the query.
+    pub(super) access_key: String,
     pub(super) principal: Principal,
     pub(super) scope: Option<Arc<Scope>>,
     pub(super) identity: Option<Arc<Identity>>,
@@ -68,6 +71,7 @@ impl Sender {
     /// A sender whose signature does not cover the body.
     pub(super) fn of(Holder { principal, scope, identity }: Holder, signature: Option<Signature>) -> Sender {
         Sender {
+            access_key: String::new(),
             principal,
             scope,
             identity,
@@ -119,7 +123,7 @@ impl S3Front {
             let place = if claim.is_presigned() { SignaturePlace::Query } else { SignaturePlace::Header };
             let signature = Signature { v4: false, place, signed_at: None };
             let sender = Sender::of(holder, Some(signature));
-            Sender { payload: unchained_payload(parts)?, ..sender }
+            Sender { access_key: claim.access_key, payload: unchained_payload(parts)?, ..sender }
         } else if let Some(claim) = Claim::parse(parts, query)? {
             let (secret, holder) = self.key_holder(&claim.access_key, session_token(parts, query)).await?;
             let now = (self.required_region(), self.store.now());
@@ -131,7 +135,7 @@ impl S3Front {
                 payload => payload,
             };
             let signature = Some(Signature { v4: true, place, signed_at: claim.signed_at() });
-            Sender { payload, verified, ..Sender::of(holder, signature) }
+            Sender { access_key: claim.access_key, payload, verified, ..Sender::of(holder, signature) }
         } else if in_header {
             return Err(S3Error::invalid_argument("The Authorization header is not valid UTF-8."));
         } else {
@@ -182,8 +186,16 @@ impl S3Front {
         token: Option<&str>,
     ) -> Result<(Secret, Holder), S3Error> {
         match self.session(access_key, token).await? {
-            Some(session) => Box::pin(self.session_holder(&session)).await,
-            None => self.long_term_key(access_key).await,
+            Some(session) => {
+                if let Some(origin) = session.origin_key() {
+                    rate_limits::note_access_key(origin);
+                }
+                Box::pin(self.session_holder(&session)).await
+            }
+            None => {
+                rate_limits::note_access_key(access_key);
+                self.long_term_key(access_key).await
+            }
         }
     }
 

@@ -32,6 +32,16 @@ pub(in crate::s3) struct Session {
     bytes: usize,
 }
 
+impl Session {
+    /// The long-term key that the chain of sessions started with.
+    pub(in crate::s3) fn origin_key(&self) -> Option<&str> {
+        match &self.claims.origin {
+            Origin::Key(access_key, _) => Some(access_key.as_str()),
+            Origin::Web(..) => None,
+        }
+    }
+}
+
 #[derive(Clone)]
 struct BySize;
 

@@ -46,6 +46,7 @@ use super::error::{Answer, S3Error};
 use super::xml::Xml;
 use crate::http::{RequestBody, header};
 use crate::policy::{Identity, member_arn};
+use crate::rate_limits;
 use wire::{Params, Service};
 
 /// The longest policy document, percent-encoded, and the other parameters.
@@ -121,9 +122,11 @@ impl S3Front {
             }
             params.check_version(service)?;
             let xml: Xml = if action == "AssumeRoleWithWebIdentity" {
+                rate_limits::admit("", "", "").await?;
                 self.assume_with_web_identity(&parts, &params).await?
             } else {
                 let signer = self.signer(service, &parts, &query, &body).await?;
+                rate_limits::admit(&signer.holder.principal.account, &signer.access_key, "").await?;
                 match operation {
                     Some(operation) => self.run_iam(operation, &signer, &params).await?,
                     None => self.run_sts(&parts, &signer, &params).await?,

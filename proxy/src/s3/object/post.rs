@@ -28,7 +28,7 @@ use crate::s3::error::{Answer, S3Error};
 use crate::s3::operation::Operation;
 use crate::s3::response::encoded;
 use crate::s3::xml::Xml;
-use crate::s3::{options, tags};
+use crate::s3::{admission, options, tags};
 
 /// Pieces of a file that wait to be stored.
 const PIECES: usize = 2;
@@ -157,12 +157,16 @@ impl S3Front {
         if key.len() > MAX_KEY {
             return Err(S3Error::key_too_long());
         }
+        admission::admit(&call, "").await?;
         call.key = Some(key);
         call.payload = Payload::Form { least, most };
         options::check(&call, Operation::PutObject)?;
         self.resolve(&mut call).await?;
         self.log_access(&call, call.key(), || "REST.POST.OBJECT".into());
         self.authorize(&mut call, Operation::PutObject).await?;
+        if call.is_anonymous() {
+            crate::rate_limits::charge(call.account()).await?;
+        }
         let (sender, pieces) = mpsc::channel(PIECES);
         let store = async {
             let mut body = RequestBody::pieces(pieces, None);

@@ -9,6 +9,7 @@ use quick_xml::escape::escape;
 use super::configuration::{RoutingRule, Website};
 use super::{REDIRECT_HEADER, no_website};
 use crate::http::{ResponseBody, empty, full};
+use crate::rate_limits;
 use crate::s3::S3Front;
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::cors::CorsState;
@@ -46,6 +47,7 @@ impl S3Front {
     ) -> Answer {
         let head = parts.method == Method::HEAD;
         let served = async {
+            rate_limits::admit("", "", bucket).await?;
             let visit = self.begin_visit(parts, bucket).await?;
             self.log_access(&visit.call, &visit.key, || format!("WEBSITE.{}.OBJECT", visit.call.method));
             let record = self.bucket_record(&visit.call).await?;
@@ -134,6 +136,7 @@ impl S3Front {
             "NoSuchKey" => S3Error::no_such_key().with("Key", call.key()),
             _ => error,
         })?;
+        rate_limits::charge(call.account()).await?;
         match response.headers().get(REDIRECT_HEADER) {
             Some(location) => redirect(301, &String::from_utf8_lossy(location.as_bytes())),
             None => Ok(response),

@@ -29,6 +29,7 @@ const COUNTS: &[&str] = &[
     "network.vnis.*",
     "proxy.lifecycle.rate",
     "proxy.listing_rows",
+    "proxy.rate_limit.*.requests_per_second",
     "proxy.reaper.rate",
     "proxy.remote.*.max_backlog",
     "proxy.webhook.*.max_backlog",

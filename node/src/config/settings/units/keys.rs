@@ -55,6 +55,7 @@ pub const KEYS: &[(&str, Kind)] = &[
     ("network.reconcile_every", Kind::Duration(SECONDS)),
     ("proxy.keystone.remember", Kind::Duration(SECONDS)),
     ("proxy.lifecycle.day", Kind::Duration(SECONDS)),
+    ("proxy.rate_limit.*.bytes_per_second", Kind::Rate),
     ("proxy.reaper.delay", Kind::Duration(SECONDS)),
     ("proxy.reaper.recent", Kind::Duration(SECONDS)),
     ("proxy.server.body_timeout", Kind::Duration(SECONDS)),
