@@ -148,7 +148,6 @@ async fn a_fold_that_the_log_lacks_frees_neither_chunks_nor_the_journal() {
     let scene = Scene::new().await;
     let store = Arc::new(MemoryObjects::default());
     store.set_here(true);
-    store.allow_journals();
     let settings = ChunkSettings { free_after: 0, ..Default::default() };
     let chunks = Chunks::open(settings.clone(), scene.database.clone(), store.clone()).await.unwrap();
     chunks.set_database_replica(scene.log.clone());
@@ -160,6 +159,8 @@ async fn a_fold_that_the_log_lacks_frees_neither_chunks_nor_the_journal() {
     db.commit().await.unwrap();
     let disk = chunks.edit_with_log(&blank.id, scene.folder.path()).await.unwrap();
     disk.keep_unflushed().await.unwrap();
+    // Any earlier, it would start a fold in the background.
+    store.allow_journals();
     disk.write(0, "folded ".into()).await.unwrap();
     disk.settle().await.unwrap();
     disk.write(7, "flushed".into()).await.unwrap();
@@ -182,7 +183,6 @@ async fn a_full_store_frees_deleted_volumes_and_keeps_the_others_restorable() {
     let scene = Scene::new().await;
     let store = Arc::new(MemoryObjects::default());
     store.set_here(true);
-    store.allow_journals();
     let settings = ChunkSettings { free_after: 0, ..Default::default() };
     let start = async || {
         let chunks = Chunks::open(settings.clone(), scene.database.clone(), store.clone()).await.unwrap();
@@ -192,20 +192,24 @@ async fn a_full_store_frees_deleted_volumes_and_keeps_the_others_restorable() {
     let chunks = start().await;
     let position = scene.back_up().await;
 
-    // Each volume ends with a fold that the log lacks.
     let mut volumes = Vec::new();
-    for content in ["kept    ", "deleted "] {
+    for _ in 0..2 {
         let blank = chunks.blank(4096, 4096).await.unwrap();
         let mut db = scene.database.write().await.unwrap();
         blank.keep(&mut db).await.unwrap();
         db.commit().await.unwrap();
         let disk = chunks.edit_with_log(&blank.id, scene.folder.path()).await.unwrap();
         disk.keep_unflushed().await.unwrap();
+        volumes.push((blank.id.clone(), disk));
+    }
+    // Any earlier, it would start a fold in the background, which could reach the log with the second write.
+    store.allow_journals();
+    // Each volume ends with a fold that the log lacks.
+    for ((_, disk), content) in volumes.iter().zip(["kept    ", "deleted "]) {
         disk.write(0, content.into()).await.unwrap();
         disk.settle().await.unwrap();
         disk.write(8, "flushed".into()).await.unwrap();
         disk.flush().await.unwrap();
-        volumes.push((blank.id.clone(), disk));
     }
     scene.objects.set_full(true);
     let mut ids = Vec::new();
