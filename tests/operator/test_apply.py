@@ -7,6 +7,7 @@ import requests
 from botocore.exceptions import ClientError
 from declared import SECRETS, STORE_ONLY, UNCHANGED, apply, client, examples, iam, refusal, user, works, write
 from framework import ReservedPort, Sandbox, kodiak
+from overrides import drop_in
 
 EXAMPLE = examples("apply-reference.md")[0]
 DENY = {"Version": "2012-10-17", "Statement": [{"Effect": "Deny", "Action": "s3:DeleteObject", "Resource": "*"}]}
@@ -82,6 +83,12 @@ def test_declared_settings_take_effect(node):
         ("encryption: AES256", "storage_class: COLD", "storage class"),
         ("10GiB", "lots", "size"),
         ("Prefix: site/}\n          Exp", "Prefix: }\n          Exp", "value is missing"),
+        ("{Prefix: site/}", "site/", "A Filter is a map"),
+        ("{Prefix: site/}", "{prefix: site/}", "Use one of: Prefix"),
+        ("{Prefix: site/}", "{Prefix: [a, b]}", "a rule for each prefix"),
+        ("{Prefix: site/}", "{And: {Tags: [{team: web}]}}", "{Key: NAME, Value: VALUE}"),
+        ("{Prefix: site/}", "{ObjectSizeLessThan: 1MiB}", "number of bytes"),
+        ("{Prefix: site/}", "{Prefix: a, ObjectSizeLessThan: 1e+06}", "Combine several with And"),
         ("Expiration:", "Expiry:", "Expiry"),
         ("[GET, HEAD]", "[GET, PATCH]", "PATCH"),
         ("s3:GetObject", "s3:GetObjekt", "GetObjekt"),
@@ -110,11 +117,26 @@ def test_conflicts_with_the_store_are_mistakes(empty):
     events = {"QueueConfigurations": [{"QueueArn": "arn:aws:sqs:::gone", "Events": ["s3:ObjectCreated:*"]}]}
     assert "No webhook gone" in refusal(empty, {"buckets": {"abc": {"notification": events}}})
     assert "offsite" in refusal(empty, examples("apply-reference.md")[1])
-    assert "matches nobody" in refusal(empty, EXAMPLE.replace("kodiak:user/app", "kodiak:user/ap"))
-    assert "in use" in refusal(empty, {"users": {"app": user(empty.endpoints()["s3"]["access_key"])}})
+    assert "matches nobody" in refusal(empty, EXAMPLE.replace(":user/app", ":user/ap", 1))
+    assert "in use as the root key" in refusal(empty, {"users": {"app": user(empty.endpoints()["s3"]["access_key"])}})
+    assert "form of a generated key" in refusal(empty, {"users": {"app": user("ASIAPP")}})
     assert "configured user" in refusal(empty, {"users": {"admin": {}}})
     assert "twice" in refusal(empty, {"users": {"one": user("app"), "two": user("app")}})
     assert_empty(empty)
+
+
+def test_an_unknown_grantee_is_a_warning(node):
+    drop_in(node, f"[[user]]\naccount = 'other'\nname = 'ada'\nkey = '{SECRETS['THIRD']}'")
+    node.restart()
+    grantees = "id=other:ada, id=other:*, id=kodiak:admin, id=other:adda, id=gone:*, id=kodiak:app"
+    file = {"buckets": {"shared": {"acl": {"read": grantees, "write": grantees}}}, "users": {"app": {}}}
+
+    misspelt, account, iam_user = apply(node, file).stderr.splitlines()
+
+    assert "other:adda is not a configured user" in misspelt
+    assert "gone:* names no known account" in account
+    assert "kodiak:app does not match the IAM user" in iam_user
+    assert apply(node, file).stderr == ""
 
 
 def test_a_file_that_is_cut_short_is_refused(empty):

@@ -225,3 +225,27 @@ def test_a_start_warns_when_it_undoes_a_manual_change(new_node):
 
     [line] = (line for line in node.log_text().splitlines() if "differs from the unchanged file" in line)
     assert "WARN" in line and "bucket photos: tags" in line
+
+
+def test_an_expired_key_is_a_warning_and_does_not_prevent_a_start(new_node):
+    expired = {"expires": "2001-01-01T00:00:00Z"}
+    users = {
+        "old": user("old", **expired),
+        "off": user("off", active=False, **expired),
+        "new": user("new", expires="2099-01-01T00:00:00Z"),
+    }
+    node = start(new_node(), {"users": users})
+
+    assert "key old has expired" in node.log_text()
+    assert works(node, "new")
+    (warning,) = apply(node, {"users": users}).stderr.splitlines()
+    assert "key old has expired" in warning
+
+
+@pytest.mark.long
+def test_an_unavailable_store_points_to_kodiak_status(new_cluster):
+    first, *others = new_cluster(3)
+    for node in others:
+        node.kill()
+
+    assert "Run `kodiak status`" in refusal(first, {"buckets": {"photos": {}}})

@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 from nodes import FREE_PORT, kodiak, wait_until
+from overrides import drop_in
 
 
 def ignored_options(done):
@@ -100,4 +101,7 @@ def test_commands_see_kodiak_run_in_a_read_only_folder(new_node):
     wait_until("the server has registered", record.exists)
     assert not (node.folder / "endpoints.json").exists()
     assert users.split('key = "')[1].split('"')[0] not in record.read_text()
+    invalid = drop_in(node, "[proxy")
+    assert node.cli("health", "--live").stdout == "live\n"
+    invalid.unlink()
     assert_commands_see(node, node.config)
