@@ -181,7 +181,10 @@ server-test: server ## Install the package on an emulated Debian server with sys
 container: image ## Run the image and the Helm chart's pods with podman (needs root)
 	@tests/container/run tests/container
 
-kubernetes: $(if $(KODIAK),,image) ## Install, restart, upgrade and grow the Helm chart on a real Kubernetes (needs root)
+kubernetes-preflight:
+	@tests/kubernetes/preflight
+
+kubernetes: kubernetes-preflight $(if $(KODIAK),,image) ## Install, restart, upgrade and grow the Helm chart on a real Kubernetes (needs root)
 	@released=$${KODIAK_RELEASED:-$$(scripts/released-binary 0fd5afce)} && \
 		KODIAK_RELEASED=$$released tests/kubernetes/run tests/kubernetes $(ARGS)
 
@@ -284,10 +287,15 @@ soak: dev-long nextest ## Run the simulation with new seeds until stopped (SOAK_
 bench: build ## Measure this machine's figures
 	@$(ENV) bench/run "$$CARGO_TARGET_DIR/release"
 
-bench-peers: build ## Measure MinIO and nginx beside Kodiak: one node, three nodes, encrypted, and with real clients
+bench-peers: build ## Measure MinIO and nginx beside Kodiak: one node, three nodes, encrypted, real clients, floods (BEFORE=OTHER-KODIAK)
 	@scripts/packages python3-venv openssl
-	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" $(ARGS)
+	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" $(if $(BEFORE),--before "$(BEFORE)") $(ARGS)
 	@$(ENV) bench/peers/ring "$$CARGO_TARGET_DIR/release"
+	@$(MAKE) --no-print-directory bench-fairness ARGS=
+
+bench-fairness: build ## Measure only a quiet client's latency beside floods (BEFORE=OTHER-KODIAK)
+	@scripts/packages postgresql
+	@$(ENV) scripts/postgres bench/peers/fairness.py "$$CARGO_TARGET_DIR/release" $(if $(BEFORE),--before "$(BEFORE)") $(ARGS)
 
 bench-erasure: build ## Measure 4+2 on six devices beside MinIO, with a disk missing, and on simulated spinning disks
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak-bench" micro spinning

@@ -4,9 +4,10 @@ parts:
   basic       a plain bucket on every store
   encrypted   kodiak and minio: a versioned bucket with SSE-S3 over HTTPS
   replicated  kodiak and minio: three nodes, each in a network namespace (needs root)
+  erasure     the same with two devices on each node, and 4+2 erasure coding in both stores
   clients     kodiak and minio: aws s3 sync, restic and DuckDB
 
-Only `replicated` leaves loopback. All data is on the same file system. Single nodes have one device and one
+Only three nodes leave loopback. All data is on the same file system. Single nodes have one device and one
 replica. kodiak-ec has six nodes with 4+2 erasure coding, and minio-ec has six drives in one process with EC:2.
 kodiak-disks has 4+2 on six devices in one process, and kodiak-degraded the same with one missing.
 kodiak-3 and swift-3 have three replicas.
@@ -51,7 +52,7 @@ def create_parser() -> argparse.ArgumentParser:
     add("--before", type=Path, metavar="PATH", help="another kodiak binary, measured as the store `before`")
     add("--parts", help=f"any of {', '.join(Part)} (default: all, but no clients with --loads or --sizes)")
     add("--loads", help=f"all, or any of {', '.join(loads.names())} "
-                        f"(default: {','.join(loads.DEFAULT_NAMES)} and the encrypted and replicated loads)")
+                        f"(default: {','.join(loads.DEFAULT_NAMES)} and the loads of the other parts)")
     add("--sizes", help=f"any of {', '.join(loads.show_size(size).replace(' ', '') for size in loads.CONCURRENCY)} "
                         "or all (default: 4KiB,8MiB,64MiB, but all with --loads)")
     add("--rounds", type=int, default=3, help="(default: %(default)s)")

@@ -96,6 +96,11 @@ class Driver:
                 objects = self.first_objects(load, written - written % load.concurrency)
                 probes.evict(self.folder)
                 return ["--op", "get", *objects, "--passes", "1"]
+            case Operation.FRESH_GET:
+                # A single pass, because a second one would read what the first had cached.
+                written = self.limits.working_set(load)
+                self.fill(load, written - written % load.concurrency, "fresh")
+                return ["--op", "get", *self.objects(load, "fresh"), "--passes", "1"]
             case Operation.GET:
                 return ["--op", "get", *self.cache_working_set(load), *warmup]
             case Operation.RANGE:
@@ -148,10 +153,7 @@ class Driver:
         subset.write_text("".join(path.read_text().splitlines(keepends=True)[:count]))
         return ["--prefix", path.stem, "--object-list", str(subset)]
 
-    def client(self, load: Load, *arguments: str) -> dict[str, Any]:
-        """Runs kodiak-bench once and returns its figures. Any failed request fails the load."""
-        report = self.folder / "report.json"
-        report.unlink(missing_ok=True)
+    def command(self, load: Load, report: Path, *arguments: str) -> list[str]:
         command = [
             str(self.bench), "load", "--endpoints", str(self.folder / "endpoints.json"), "--api", self.api,
             "--json", str(report), "--keep", "--quickack", "--verify", "sampled", "--objects", "0",
@@ -160,6 +162,13 @@ class Driver:
         if load.crc32:
             # Without TLS, boto3 also signs the SHA-256 of the body.
             command += ["--checksum", "crc32", *([] if load.https else ["--signed-payload"])]
+        return command
+
+    def client(self, load: Load, *arguments: str) -> dict[str, Any]:
+        """Runs kodiak-bench once and returns its figures. Any failed request fails the load."""
+        report = self.folder / "report.json"
+        report.unlink(missing_ok=True)
+        command = self.command(load, report, *arguments)
         try:
             done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:

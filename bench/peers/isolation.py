@@ -1,4 +1,4 @@
-"""Moves a run into a network of its own, with a namespace for each node of the replicated part."""
+"""Moves a run into a network of its own, with a namespace for each node of the three-node parts."""
 
 import contextlib
 import os
@@ -7,7 +7,7 @@ from dataclasses import replace
 import hosts
 import install
 from kodiak import NODES
-from loads import Part
+from loads import THREE_NODES
 from rounds import SETUP_ERRORS, Plan, needs_disk_limit, note
 
 
@@ -24,13 +24,13 @@ def obstacle() -> str | None:
 
 def enter(plan: Plan) -> Plan:
     """Restarts the program without a route out, so stores and clients must already be installed."""
-    if Part.REPLICATED not in plan.parts:
+    if not any(part in THREE_NODES for part in plan.parts):
         return plan
     if reason := obstacle():
-        message = f"Skipped the three-node part (`replicated`): {reason}."
+        message = f"Skipped the three-node parts (`replicated` and `erasure`): {reason}."
         note(message)
         print(f"{message}\n")
-        return replace(plan, parts=[part for part in plan.parts if part is not Part.REPLICATED])
+        return replace(plan, parts=[part for part in plan.parts if part not in THREE_NODES])
     if needs_disk_limit(plan):
         # The rounds report a missing fio.
         with contextlib.suppress(*SETUP_ERRORS):

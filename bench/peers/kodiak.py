@@ -33,10 +33,17 @@ class Kodiak:
     def start_https(self, daemons, folder):
         return self.start(daemons, folder, "--tls")
 
-    def start_replicated(self, daemons: Daemons, folder: Path, hosts: dict[str, Host]) -> dict[str, Any]:
+    def start_replicated(self, daemons: Daemons, folder: Path, hosts: dict[str, Host], *options: str) -> dict[str, Any]:
         cluster = KodiakCluster(self.program.parent, hosts)
         cluster.program = self.program
-        return cluster.start(daemons, folder)
+        return cluster.start(daemons, folder, *options)
+
+    def start_erasure(self, daemons: Daemons, folder: Path, hosts: dict[str, Host], *options: str) -> dict[str, Any]:
+        cluster = KodiakCluster(self.program.parent, hosts)
+        cluster.program = self.program
+        cluster.devices = 2
+        cluster.protection = ("--erasure", "4+2")
+        return cluster.start(daemons, folder, *options)
 
     def up(self, daemons, name, data, *arguments):
         process = daemons.start(name, *self.hosts[name].enter, self.program, "up", "--data", data, *arguments)
@@ -49,13 +56,16 @@ class KodiakCluster(Kodiak):
 
     name = "Kodiak, 3 replicas"
     nodes: tuple[str, ...] = NODES
+    devices = 1
+    protection = ("--replicas", "3")
 
-    def start(self, daemons, folder):
+    def start(self, daemons, folder, *options):
         for zone, name in enumerate(self.nodes, 1):
             data, free = folder / name, f"{self.hosts[name].address}:0"
-            place = ("--listen", free, "--cluster-listen", free, "--devices", "1", "--node", name, "--zone", zone)
+            place = ("--listen", free, "--cluster-listen", free, "--devices", self.devices, "--node", name,
+                     "--zone", zone)
             if zone == 1:
-                install.output_of(self.program, "cluster", "init", "--data", data, "--replicas", "3", *place)
+                install.output_of(self.program, "cluster", "init", "--data", data, *self.protection, *place, *options)
             else:
                 token = install.output_of(self.program, "cluster", "token", "--data", folder / "n1").split()[-1]
                 install.output_of(self.program, "cluster", "join", "--data", data, *place,

@@ -17,8 +17,8 @@ class KodiakErasure(KodiakCluster):
     def __init__(self, programs: Path) -> None:
         super().__init__(programs, dict.fromkeys(self.nodes, Host()))  # type: ignore[no-untyped-call]
 
-    def start(self, daemons: Daemons, folder: Path) -> dict[str, Any]:
-        endpoints: dict[str, Any] = super().start(daemons, folder)  # type: ignore[no-untyped-call]
+    def start(self, daemons: Daemons, folder: Path, *options: str) -> dict[str, Any]:
+        endpoints: dict[str, Any] = super().start(daemons, folder, *options)  # type: ignore[no-untyped-call]
         install.output_of(self.program, "cluster", "policy", "add", "erasure", "--erasure", "4+2", "--default",
                           "--data", folder / "n1")
         self.wait_until_filled(folder)  # type: ignore[no-untyped-call]
@@ -27,9 +27,10 @@ class KodiakErasure(KodiakCluster):
 
 class KodiakDisks(Kodiak):
     name = "Kodiak 4+2, one process"
+    services = "none"
 
     def start(self, daemons: Daemons, folder: Path, *options: str) -> dict[str, Any]:
-        arguments = ("--listen", "127.0.0.1:0", "--erasure", "4+2", "--services", "none", *options)
+        arguments = ("--listen", "127.0.0.1:0", "--erasure", "4+2", "--services", self.services, *options)
         self.up(daemons, "n1", folder / "data", *arguments)  # type: ignore[no-untyped-call]
         return dict(json.loads((folder / "data/endpoints.json").read_text()))
 

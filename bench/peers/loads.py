@@ -9,7 +9,7 @@ CONCURRENCY = {4 * KIB: 64, 64 * KIB: 32, 512 * KIB: 16, MIB: 16, 8 * MIB: 8, 64
 SMALL_AND_LARGE = (4 * KIB, 8 * MIB)
 CLUSTER_SIZES = (4 * KIB, MIB, 64 * MIB)
 DEFAULT_SIZES = (4 * KIB, 8 * MIB, 64 * MIB)
-DEFAULT_NAMES = ("put", "first-get", "get", "put-serial", "list")
+DEFAULT_NAMES = ("put", "first-get", "get", "fresh-get", "put-serial", "list", "mixed")
 RANGE_SIZE = MIB
 PART_SIZE = 8 * MIB
 PAGE_SIZE = 1000
@@ -19,6 +19,7 @@ MIX = "get=45,head=30,put=15,delete=10"
 class Operation(enum.Enum):
     PUT = "put"
     FIRST_GET = "first-get"
+    FRESH_GET = "fresh-get"
     GET = "get"
     RANGE = "range"
     MULTIPART = "multipart"
@@ -33,9 +34,11 @@ class Part(enum.StrEnum):
     BASIC = "basic"
     ENCRYPTED = "encrypted"
     REPLICATED = "replicated"
+    ERASURE = "erasure"
     CLIENTS = "clients"
 
 
+THREE_NODES = (Part.REPLICATED, Part.ERASURE)
 SWEEP = (Operation.PUT, Operation.FIRST_GET, Operation.GET)
 READS = (Operation.FIRST_GET, Operation.GET, Operation.RANGE)
 
@@ -73,6 +76,7 @@ class Load:
         title = {
             Operation.PUT: f"PUT {size}",
             Operation.FIRST_GET: f"First GET {size}",
+            Operation.FRESH_GET: f"GET {size}, just written",
             Operation.GET: f"Cached GET {size}",
             Operation.RANGE: f"Ranged GET, {show_size(RANGE_SIZE)} of {size}",
             Operation.MULTIPART: f"Multipart {size}, {show_size(PART_SIZE)} parts",
@@ -130,9 +134,12 @@ def put_and_get(https: bool, crc32: bool) -> tuple[Load, ...]:
 
 def scenarios() -> list[Scenario]:
     further = {
-        4 * KIB: (SERIAL_PUT, Load(Operation.LIST, 4 * KIB, 1), Load(Operation.DELETE, 4 * KIB, 64)),
+        4 * KIB: (SERIAL_PUT, Load(Operation.LIST, 4 * KIB, 1), Load(Operation.MIXED, 4 * KIB, 64),
+                  Load(Operation.DELETE, 4 * KIB, 64)),
         64 * KIB: (Load(Operation.MIXED, 64 * KIB, 32),),
-        64 * MIB: (Load(Operation.RANGE, 64 * MIB, 8), Load(Operation.MULTIPART, 64 * MIB, 4)),
+        8 * MIB: (Load(Operation.FRESH_GET, 8 * MIB, 8), Load(Operation.MIXED, 8 * MIB, 8)),
+        64 * MIB: (Load(Operation.FRESH_GET, 64 * MIB, 4), Load(Operation.RANGE, 64 * MIB, 8),
+                   Load(Operation.MULTIPART, 64 * MIB, 4)),
     }
     # A GET is the same request with either way of uploading the checksum, so it is measured only once.
     trailers = tuple(load for load in put_and_get(https=True, crc32=True) if load.operation is Operation.PUT)
@@ -143,6 +150,8 @@ def scenarios() -> list[Scenario]:
         Scenario(tuple(load for size in CLUSTER_SIZES for load in sweep(size)), cluster=True),
         Scenario(tuple(replace(load, part=Part.ENCRYPTED) for load in put_and_get(https=True, crc32=False))),
         Scenario(tuple(replace(load, part=Part.REPLICATED) for load in put_and_get(https=False, crc32=False))),
+        Scenario(tuple(Load(operation, size, CONCURRENCY[size], part=Part.ERASURE)
+                       for size in DEFAULT_SIZES for operation in (Operation.PUT, Operation.GET))),
     ]
 
 

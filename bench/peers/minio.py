@@ -42,11 +42,19 @@ class Minio:
         return self.start_server(daemons, folder, ca_file, MINIO_KMS_SECRET_KEY=key)
 
     def start_replicated(self, daemons: Daemons, folder: Path, hosts: dict[str, Host]) -> dict[str, Any]:
+        return self.start_nodes(daemons, folder, hosts, drives_each=1, parity=THREE_NODE_PARITY)
+
+    def start_erasure(self, daemons: Daemons, folder: Path, hosts: dict[str, Host]) -> dict[str, Any]:
+        return self.start_nodes(daemons, folder, hosts, drives_each=2, parity=2)
+
+    def start_nodes(self, daemons: Daemons, folder: Path, hosts: dict[str, Host], drives_each: int,
+                    parity: int) -> dict[str, Any]:
         access, secret = secrets.token_hex(10), secrets.token_hex(20)
         settings = {"MINIO_ROOT_USER": access, "MINIO_ROOT_PASSWORD": secret, "HOME": str(folder),
-                    "MINIO_ROOTDRIVE_THRESHOLD_SIZE": "1MiB"}
+                    "MINIO_ROOTDRIVE_THRESHOLD_SIZE": "1MiB", "MINIO_STORAGE_CLASS_STANDARD": f"EC:{parity}"}
         addresses = {name: f"{host.address}:9000" for name, host in hosts.items()}
-        drives = [f"http://{address}{folder / name}" for name, address in addresses.items()]
+        drives = [f"http://{address}{folder / name}-{number}"
+                  for name, address in addresses.items() for number in range(drives_each)]
         for name, address in addresses.items():
             daemons.start(name, *hosts[name].enter, self.program, "server", "--quiet", "--address", address,
                           "--certs-dir", folder / "certs", *drives, environment=OFFLINE | settings)
@@ -62,9 +70,9 @@ class Minio:
                 return {}
 
         # A write quorum is reached with a drive still offline, which would save MinIO a third of its writes.
-        daemons.wait("complete erasure set", lambda: backend().get("onlineDisks") == len(hosts))
-        if (parity := backend().get("standardSCParity")) != THREE_NODE_PARITY:
-            raise DidNotStart(f"MinIO uses EC:{parity} instead of EC:{THREE_NODE_PARITY}")
+        daemons.wait("complete erasure set", lambda: backend().get("onlineDisks") == len(drives))
+        if (used := backend().get("standardSCParity")) != parity:
+            raise DidNotStart(f"MinIO uses EC:{used} instead of EC:{parity}")
         return {"s3": s3}
 
     def start_server(self, daemons: Daemons, folder: Path, ca_file: Path | None, **settings: str) -> dict[str, Any]:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 import encrypted
 import probes
@@ -17,9 +18,9 @@ from daemons import Daemons, DidNotStart
 from driver import Driver, Limits, LoadFailed
 from hosts import Host
 from install import CannotInstall, packages
-from loads import MIB, Load, Operation, Part, Scenario
+from loads import MIB, THREE_NODES, Load, Operation, Part, Scenario
 from results import Results, Sample, StoreInfo
-from stores import Store
+from stores import Start, Store
 
 SETUP_ERRORS = (CannotInstall, DidNotStart, OSError, subprocess.TimeoutExpired)
 
@@ -67,27 +68,39 @@ def temporary_folder(plan: Plan) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def running(plan: Plan, store: Store, https: bool, part: Part = Part.BASIC) -> Iterator[Driver]:
+def started(plan: Plan, start: Start, api: str = "s3") -> Iterator[Driver]:
     """Starts an empty store. Afterwards, stops it and deletes its data."""
     with temporary_folder(plan) as folder:
         daemons = Daemons(folder)
         try:
-            if part is Part.REPLICATED and store.start_replicated:
-                endpoints = store.start_replicated(daemons, folder, plan.hosts)
-            elif part is Part.ENCRYPTED and store.start_encrypted:
-                endpoints = store.start_encrypted(daemons, folder)
-            else:
-                start = store.start_https if https and store.start_https else store.server.start
-                endpoints = start(daemons, folder)
+            endpoints = start(daemons, folder)
             path = folder / "endpoints.json"
             path.touch(mode=0o600)
             path.write_text(json.dumps(endpoints | {"pid": None, "pids": daemons.pids()}))
-            # A cluster keeps the objects of all sizes at once, with their redundancy.
-            redundant = store.cluster or part is Part.REPLICATED
-            limits = replace(plan.limits, put_bytes=plan.limits.put_bytes // 2) if redundant else plan.limits
-            yield Driver(plan.bench, folder, store.server.api, daemons.pids(), limits)
+            yield Driver(plan.bench, folder, api, daemons.pids(), plan.limits)
         finally:
             daemons.stop()
+
+
+def running(plan: Plan, store: Store, https: bool,
+            part: Part = Part.BASIC) -> contextlib.AbstractContextManager[Driver]:
+    """Like `started`, in the form that the part needs."""
+
+    def start(daemons: Daemons, folder: Path) -> dict[str, Any]:
+        if part is Part.REPLICATED and store.start_replicated:
+            return store.start_replicated(daemons, folder, plan.hosts)
+        if part is Part.ERASURE and store.start_erasure:
+            return store.start_erasure(daemons, folder, plan.hosts)
+        if part is Part.ENCRYPTED and store.start_encrypted:
+            return store.start_encrypted(daemons, folder)
+        if https and store.start_https:
+            return store.start_https(daemons, folder)
+        return store.server.start(daemons, folder)
+
+    # A cluster keeps the objects of all sizes at once, with their redundancy.
+    redundant = store.cluster or part in THREE_NODES
+    limits = replace(plan.limits, put_bytes=plan.limits.put_bytes // 2) if redundant else plan.limits
+    return started(replace(plan, limits=limits), start, store.server.api)
 
 
 def measure(driver: Driver, load: Load, store: Store, round_name: str) -> Sample:

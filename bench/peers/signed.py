@@ -45,7 +45,7 @@ class S3Endpoint:
     def host(self) -> str:
         return urllib.parse.urlsplit(self.url).netloc
 
-    def request(self, method: str, target: str, body: bytes = b"", service: str = "s3") -> Response:
+    def signed_headers(self, method: str, target: str, body: bytes, service: str = "s3") -> dict[str, str]:
         """The target must be in canonical form: escaped, with sorted parameters that each have a `=`."""
         path, _, query = target.partition("?")
         stamp, digest = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), hashlib.sha256(body).hexdigest()
@@ -59,6 +59,11 @@ class S3Endpoint:
             signature = hmac.digest(signature, part.encode(), "sha256")
         headers["authorization"] = (f"AWS4-HMAC-SHA256 Credential={self.access_key}/{scope}, "
                                     f"SignedHeaders={names}, Signature={signature.hex()}")
+        return headers
+
+    def request(self, method: str, target: str, body: bytes = b"", service: str = "s3") -> Response:
+        """Sends one request on a new connection. See `signed_headers` for the target's form."""
+        headers = self.signed_headers(method, target, body, service)
         request = urllib.request.Request(self.url + target, body or None, headers, method=method)
         # Loading the certificate authorities takes longer than a request.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -44,12 +44,16 @@ class Store:
     # With HTTPS and a master key for SSE-S3.
     start_encrypted: Start | None = None
     start_replicated: Callable[[Daemons, Path, dict[str, Host]], dict[str, Any]] | None = None
+    # Three nodes with two devices each, and a 4+2 erasure code.
+    start_erasure: Callable[[Daemons, Path, dict[str, Host]], dict[str, Any]] | None = None
 
     @property
     def serves_clients(self) -> bool:
         return self.key in ("kodiak", "before", "minio")
 
     def supports(self, load: Load) -> bool:
+        if load.part is Part.ERASURE:
+            return bool(self.start_erasure)
         if load.part is not Part.BASIC:
             return bool(self.start_encrypted if load.part is Part.ENCRYPTED else self.start_replicated)
         if load.https and not self.start_https:
@@ -63,11 +67,11 @@ def catalog(programs: Path, before: Path | None) -> dict[str, Store]:
     kodiak, earlier, minio, seaweedfs, nginx = Kodiak(programs), Kodiak(programs), Minio(), SeaweedFS(), Nginx()
     earlier.name, earlier.program = "Before", before
     stores = [
-        Store("kodiak", kodiak, kodiak.start_https,
+        Store("kodiak", kodiak, kodiak.start_https, start_erasure=kodiak.start_erasure,
               start_encrypted=kodiak.start_https, start_replicated=kodiak.start_replicated),
-        Store("before", earlier, earlier.start_https,
+        Store("before", earlier, earlier.start_https, start_erasure=earlier.start_erasure,
               start_encrypted=earlier.start_https, start_replicated=earlier.start_replicated),
-        Store("minio", minio, minio.start_https,
+        Store("minio", minio, minio.start_https, start_erasure=minio.start_erasure,
               start_encrypted=minio.start_encrypted, start_replicated=minio.start_replicated),
         Store("garage", Garage(fsync=False)),
         Store("garage-fsync", Garage(fsync=True)),

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 import targets
-from loads import MIB, SWEEP, Load, Part, scenarios
+from loads import MIB, SWEEP, Load, Operation, Part, scenarios
 from minio import THREE_NODE_PARITY
 from report import figure, table
 from results import Metric, Results, Series, Spread, ratio
@@ -17,6 +17,7 @@ REFERENCES = (*RIVALS, "nginx", "kodiak-degraded")
 PRODUCTION = {
     Part.ENCRYPTED: "Versioned bucket with SSE-S3 over HTTPS",
     Part.REPLICATED: f"Three nodes: Kodiak with three replicas, MinIO with EC:{THREE_NODE_PARITY}",
+    Part.ERASURE: "Three nodes with two devices each: 4+2 in both stores",
 }
 
 
@@ -120,6 +121,9 @@ def client_table(results: Results) -> str:
 def production_targets(results: Results) -> list[list[str]]:
     rows = []
     for load in (load for scenario in scenarios() if scenario.part in PRODUCTION for load in scenario.loads):
+        if load.part is Part.REPLICATED and load.operation is Operation.PUT and load.counts_bytes:
+            # Three replicas write twice the bytes of MinIO's erasure code.
+            continue
         speed, p99 = (ratio(results.series("kodiak", load, metric), results.series("minio", load, metric))
                       for metric in (rate(load), lambda figures: figures.p99_ms))
         if speed and p99:

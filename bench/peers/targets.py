@@ -1,8 +1,8 @@
-"""Kodiak's performance targets on one node, and whether a run meets them."""
+"""Kodiak's performance targets, and whether a run meets them."""
 
 from dataclasses import dataclass
 
-from loads import CONCURRENCY, KIB, MIB, Load, Operation, scenarios
+from loads import CONCURRENCY, KIB, MIB, Load, Operation, Part, scenarios
 from results import Figures, Results, Series, Spread, ratio
 
 
@@ -27,10 +27,11 @@ class Target:
     size: int
     bounds: tuple[Bound, ...]
     concurrency: int | None = None
+    part: Part = Part.BASIC
 
     @property
     def load(self) -> Load:
-        return Load(self.operation, self.size, self.concurrency or CONCURRENCY[self.size])
+        return Load(self.operation, self.size, self.concurrency or CONCURRENCY[self.size], part=self.part)
 
 
 DISK = Bound("fio", 0.9)
@@ -41,6 +42,10 @@ TARGETS = (
     Target(Operation.GET, 8 * MIB, (Bound("nginx", 1.6, cpu=True),)),
     Target(Operation.FIRST_GET, 8 * MIB, (Bound("minio", 1.3),)),
     Target(Operation.FIRST_GET, 64 * MIB, (Bound("minio", 1.3),)),
+    Target(Operation.FRESH_GET, 8 * MIB, (Bound("minio", 1.1),)),
+    Target(Operation.FRESH_GET, 64 * MIB, (Bound("minio", 1.1),)),
+    Target(Operation.GET, 8 * MIB, (Bound("minio", 1.3),), part=Part.ERASURE),
+    Target(Operation.GET, 64 * MIB, (Bound("minio", 1.3),), part=Part.ERASURE),
     Target(Operation.PUT, 4 * KIB, (Bound("minio", 10),)),
     Target(Operation.PUT, 4 * KIB, (Bound("minio", 6),), concurrency=1),
     Target(Operation.PUT, MIB, (Bound("minio", 2.5), DISK)),
