@@ -21,7 +21,7 @@ secrets: []
 # Plain buckets, created at every start if they are missing.
 buckets: []
 
-# Any settings of kodiak.toml. Remotes, issuers, webhooks and the log level reload. Other changes restart the pods.
+# Any settings of kodiak.toml. Remotes, issuers, webhooks, rate limits and the log level reload. Other changes restart the pods.
 settings: {}
 # A Secret with further settings, in keys that end with .toml.
 settingsSecret: ""

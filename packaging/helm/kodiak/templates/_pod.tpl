@@ -1,7 +1,7 @@
 {{/* Changes with everything that a pod reads only at its start. */}}
 {{- define "kodiak.checksum" -}}
 {{- $settings := .Values.settings | default dict }}
-{{- $proxy := omit ($settings.proxy | default dict) "remote" "issuer" "webhook" }}
+{{- $proxy := omit ($settings.proxy | default dict) "remote" "issuer" "webhook" "rate_limit" }}
 {{- $log := omit ($settings.log | default dict) "level" }}
 {{- list (omit $settings "proxy" "log") $proxy $log (.Values.store | default dict) | toJson | sha256sum }}
 {{- end -}}
