@@ -181,10 +181,9 @@ server-test: server ## Install the package on an emulated Debian server with sys
 container: image ## Run the image and the Helm chart's pods with podman (needs root)
 	@tests/container/run tests/container
 
-kubernetes-preflight:
+kubernetes: ## Install, restart, upgrade and grow the Helm chart on a real Kubernetes (needs root)
 	@tests/kubernetes/preflight
-
-kubernetes: kubernetes-preflight $(if $(KODIAK),,image) ## Install, restart, upgrade and grow the Helm chart on a real Kubernetes (needs root)
+	@[ -n "$(KODIAK)" ] || $(MAKE) --no-print-directory image
 	@released=$${KODIAK_RELEASED:-$$(scripts/released-binary 0fd5afce)} && \
 		KODIAK_RELEASED=$$released tests/kubernetes/run tests/kubernetes $(ARGS)
 
