@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::fair::{FairPermit, FairSemaphore, Flow};
 use crate::{BLOCK_SIZE, NodeError};
 
 /// Bytes of all uploads together that are held in memory while their blocks are hashed and written.
@@ -44,7 +44,7 @@ impl Spares {
 
 /// The buffers of a part of the program: of its uploads, or of the blocks that other machines send.
 pub struct Buffers {
-    room: Arc<Semaphore>,
+    room: FairSemaphore,
     idle: Idle,
 }
 
@@ -55,12 +55,12 @@ pub struct Buffer {
     len: usize,
     idle: Idle,
     taken: Instant,
-    room: OwnedSemaphorePermit,
+    room: FairPermit,
 }
 
 impl Default for Buffers {
     fn default() -> Buffers {
-        Buffers { room: Arc::new(Semaphore::new(Buffers::count())), idle: Idle::default() }
+        Buffers { room: FairSemaphore::new(Buffers::count()), idle: Idle::default() }
     }
 }
 
@@ -72,17 +72,27 @@ impl Buffers {
 
     /// An empty buffer; waits while all are in use, and if that takes long: [`NodeError::Overloaded`].
     pub async fn take(&self) -> Result<Buffer, NodeError> {
-        self.take_with(BLOCK_SIZE).await
+        self.take_for(Flow::default()).await
     }
 
     /// Like [`Buffers::take`], for data that may be much shorter than a block. Growing past 1 MiB costs a copy.
     pub async fn take_small(&self) -> Result<Buffer, NodeError> {
-        self.take_with(SMALL).await
+        self.take_small_for(Flow::default()).await
     }
 
-    async fn take_with(&self, capacity: usize) -> Result<Buffer, NodeError> {
-        let room = tokio::time::timeout(PATIENCE, self.room.clone().acquire_owned()).await;
-        let Ok(Ok(room)) = room else { return Err(NodeError::Overloaded) };
+    /// Like [`Buffers::take`]. While all buffers are in use, the flows take turns.
+    pub async fn take_for(&self, flow: Flow) -> Result<Buffer, NodeError> {
+        self.take_with(flow, BLOCK_SIZE).await
+    }
+
+    /// Like [`Buffers::take_small`]. While all buffers are in use, the flows take turns.
+    pub async fn take_small_for(&self, flow: Flow) -> Result<Buffer, NodeError> {
+        self.take_with(flow, SMALL).await
+    }
+
+    async fn take_with(&self, flow: Flow, capacity: usize) -> Result<Buffer, NodeError> {
+        let room = tokio::time::timeout(PATIENCE, self.room.acquire(flow)).await;
+        let Ok(room) = room else { return Err(NodeError::Overloaded) };
         let memory = memory_for(&self.idle, capacity);
         let begin = memory.as_ptr().align_offset(PAGE);
         Ok(Buffer { memory, begin, len: 0, idle: self.idle.clone(), taken: Instant::now(), room })
@@ -137,7 +147,7 @@ impl Buffer {
 
     /// Whether it has been filling for too long while others wait.
     pub fn is_overdue(&self) -> bool {
-        self.room.semaphore().available_permits() == 0 && self.taken.elapsed() > SLOW
+        self.room.is_semaphore_exhausted() && self.taken.elapsed() > SLOW
     }
 
     /// Its content; the memory comes back when the last clone is dropped.

@@ -12,6 +12,7 @@ mod dial;
 mod directory;
 mod erasure;
 mod error;
+pub mod fair;
 pub mod jobs;
 mod key;
 #[cfg(feature = "testing")]

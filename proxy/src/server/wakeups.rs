@@ -1,56 +1,11 @@
-//! Keeps a busy connection away from what the runtime's threads share: the timer wheel and each other's wake-ups.
+//! Keeps a busy connection away from the timer wheel, which the runtime's threads share.
 
-use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
-use std::task::{Context, Poll, Wake, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
-
-/// A future that keeps waking itself yields after this many polls.
-const POLLS: usize = 4;
-const POLLING: u8 = 1;
-const WOKEN: u8 = 2;
-
-#[derive(Default)]
-struct Relay {
-    state: AtomicU8,
-    task: AtomicWaker,
-}
-
-impl Wake for Relay {
-    fn wake(self: Arc<Self>) {
-        if self.state.fetch_or(WOKEN, Ordering::AcqRel) & POLLING == 0 {
-            self.task.wake();
-        }
-    }
-}
-
-/// Polls a future again at once if it was woken during a poll.
-///
-/// hyper wakes its own task to pass on a request body. Tokio takes that for a yield, and wakes an idle thread.
-pub(super) async fn repoll<F: Future>(mut future: Pin<&mut F>) -> F::Output {
-    let relay = Arc::new(Relay::default());
-    let waker = Waker::from(relay.clone());
-    poll_fn(|context| {
-        relay.task.register(context.waker());
-        for _ in 0..POLLS {
-            relay.state.swap(POLLING, Ordering::AcqRel);
-            let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
-            if polled.is_ready()
-                || relay.state.compare_exchange(POLLING, 0, Ordering::AcqRel, Ordering::Acquire).is_ok()
-            {
-                return polled;
-            }
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await
-}
 
 /// The timer of one connection. hyper starts a timeout for each request, and these share one entry of the wheel.
 #[derive(Clone)]
@@ -115,22 +70,8 @@ mod tests {
             assert!(timer.sleep(minute).now_or_never().is_none());
             tokio::time::advance(Duration::from_secs(idle)).await;
             let begun = timer.now();
-            repoll(pin!(timer.sleep(minute))).await;
+            crate::fairness::Scheduler::new().run([127, 0, 0, 1].into(), pin!(timer.sleep(minute))).await;
             assert_eq!(timer.now() - begun, minute);
         }
-    }
-
-    #[tokio::test]
-    async fn a_future_that_wakes_itself_runs_on_but_cannot_starve_others() {
-        let waking = |mut times: usize| {
-            poll_fn(move |context| {
-                context.waker().wake_by_ref();
-                times -= 1;
-                if times == 0 { Poll::Ready(()) } else { Poll::Pending }
-            })
-        };
-        assert!(repoll(pin!(waking(POLLS))).now_or_never().is_some());
-        assert!(repoll(pin!(waking(POLLS + 1))).now_or_never().is_none());
-        repoll(pin!(waking(100))).await;
     }
 }

@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use rustls::ClientConfig;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 use super::health::{Filling, MissedWrites, Pace};
@@ -17,6 +16,7 @@ use super::link::{Failure, Link};
 use super::meters::{Meters, Outcome};
 use super::{Call, Frame, Party, Received, Reply, Request, Response};
 use crate::budget::grown;
+use crate::fair::{FairPermit, FairSemaphore, Flow};
 use crate::{
     BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, DirectoryInfo, DirectoryKey, DirectoryWrite,
     Health, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey, ObjectWrite, Page,
@@ -53,7 +53,7 @@ impl Default for Settings {
 
 /// Calls of one kind: so many at once, each for so long.
 struct Lane {
-    room: Semaphore,
+    room: FairSemaphore,
     deadline: Duration,
     pace: Pace,
     responses: AtomicU32,
@@ -64,7 +64,7 @@ struct Lane {
 impl Lane {
     fn new(room: usize, deadline: Duration) -> Lane {
         Lane {
-            room: Semaphore::new(room),
+            room: FairSemaphore::new(room),
             deadline,
             pace: Pace::default(),
             responses: 0.into(),
@@ -73,16 +73,16 @@ impl Lane {
     }
 
     /// Waits for a turn until the deadline, unless the peer stops responding. A waiting read holds no data.
-    async fn wait(&self) -> Option<tokio::sync::SemaphorePermit<'_>> {
+    async fn wait(&self, flow: Flow) -> Option<FairPermit> {
         const LOOKS: u32 = 5;
-        let mut turn = std::pin::pin!(self.room.acquire());
+        let mut turn = std::pin::pin!(self.room.acquire(flow));
         for _ in 0..LOOKS {
             let responses = self.responses.load(Ordering::Relaxed);
             if self.stalled_at.load(Ordering::Relaxed) == responses {
                 break;
             }
             match timeout(self.deadline / LOOKS, &mut turn).await {
-                Ok(turn) => return turn.ok(),
+                Ok(turn) => return Some(turn),
                 Err(_) if self.responses.load(Ordering::Relaxed) == responses => {
                     self.stalled_at.store(responses, Ordering::Relaxed)
                 }
@@ -214,11 +214,15 @@ impl RemoteNode {
                 | Call::WriteDirectory { .. }
         );
         let write = is_write.then(|| self.missed_writes.begin());
+        let flow = match &call {
+            Call::WriteBlock(block) => Flow::of_bucket(block.owner.account(), block.owner.container(), ()),
+            _ => Flow::default(),
+        };
         let frame = self.frame(device, call, payload, lane)?;
         let ended = |outcome| self.meters.ended(name, outcome, begun.elapsed());
         let room = match lane.room.try_acquire() {
-            Err(_) if bulk && self.link.breaker.is_closed() => Box::pin(lane.wait()).await,
-            room => room.ok(),
+            None if bulk && self.link.breaker.is_closed() => Box::pin(lane.wait(flow)).await,
+            room => room,
         };
         let Some(_room) = room else {
             ended(Outcome::Overloaded);

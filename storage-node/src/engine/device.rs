@@ -2,12 +2,11 @@
 
 use std::collections::HashMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 use kodiak_storage_api::{Assignment, Clock, NodeError, Tree};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -26,7 +25,7 @@ use crate::engine::reserve::Reserve;
 use crate::engine::sources::{Opened, Sources};
 use crate::engine::volume::{FIRST_NEEDLE, Tail, VolumeLimits, VolumeSet};
 use crate::engine::writer::{Shared, Writer, refuse};
-use crate::engine::{ballast, private, rows};
+use crate::engine::{ballast, private, queue, rows};
 use crate::node::{NodeSettings, OpenError};
 use crate::object::promise::Ceiling;
 use crate::replica::courtesy::Courtesy;
@@ -34,9 +33,7 @@ use crate::replica::held::Held;
 use crate::replica::position::History;
 use crate::replica::rollback::Rollback;
 
-/// Requests that may wait for a device's writer; more are refused as overload.
-const QUEUE: usize = 4096;
-/// The limit instead, while the disk is slow and other replicas can take the writes.
+/// Requests that may wait for the writer while the disk is slow and other replicas can take the writes.
 const SLOW_QUEUE: usize = 8;
 
 /// With less room than so many times what is kept for deletes, what was replaced goes at once.
@@ -69,10 +66,9 @@ pub struct Device {
     pub folder: Arc<Folder>,
     /// The space that it keeps for deletes, compaction and the index.
     pub reserve: Arc<Reserve>,
-    sender: Mutex<Option<Sender<Request>>>,
+    sender: queue::Sender,
     thread: Mutex<Option<JoinHandle<()>>>,
     stopping: AtomicBool,
-    requests: Weak<Receiver<Request>>,
     /// The log position after the last record of [`Device::mark_synced`].
     marked: Mutex<(u32, u64)>,
     /// Counts the calls by which other replicas look for a difference.
@@ -231,10 +227,9 @@ impl Found {
         }
         // The writer begins a new volume: everything in the ones that are there has been applied.
         *self.shared.applied.lock() = (volumes.next_number(), FIRST_NEEDLE);
-        let (sender, requests) = bounded(QUEUE);
-        let requests = Arc::new(requests);
+        let (sender, requests) = queue::channel();
         let (node, tail) = (context.devices.clone(), Tail::new(volumes, limits));
-        let writer = Writer::new(self.shared.clone(), node, tail, requests.clone(), ceiling.clone());
+        let writer = Writer::new(self.shared.clone(), node, tail, requests, ceiling.clone());
         let thread = std::thread::Builder::new()
             .name(format!("write-{name}"))
             .spawn(move || writer.run())
@@ -243,10 +238,9 @@ impl Found {
             shared: self.shared,
             folder,
             reserve,
-            sender: Mutex::new(Some(sender)),
+            sender,
             thread: Mutex::new(Some(thread)),
             stopping: AtomicBool::new(false),
-            requests: Arc::downgrade(&requests),
             marked: Mutex::default(),
             inquiries: 0.into(),
             ceiling,
@@ -357,7 +351,7 @@ impl Device {
 
     /// Fails the writes that a stuck writer has not taken, which frees their data.
     pub fn refuse_queued(&self) {
-        for request in self.requests.upgrade().iter().flat_map(|requests| requests.try_iter()) {
+        for request in self.sender.drain() {
             refuse(request, self.shared.health.refusal());
         }
     }
@@ -375,22 +369,15 @@ impl Device {
     }
 
     fn send(&self, request: Request) -> Result<(), NodeError> {
-        let sender = self.sender.lock();
-        let sender = sender.as_ref().ok_or_else(stopped)?;
-        if sender.len() >= SLOW_QUEUE && self.shared.health.deadline.is_shedding() {
+        if self.sender.waiting() >= SLOW_QUEUE && self.shared.health.deadline.is_shedding() {
             return Err(self.shared.health.too_slow());
         }
-        match sender.try_send(request) {
-            Ok(()) => Ok(()),
-            Err(TrySendError::Full(_)) => Err(NodeError::Overloaded),
-            Err(TrySendError::Disconnected(_)) => Err(stopped()),
-        }
+        self.sender.try_send(request)
     }
 
-    /// Sends a request from a thread that may wait for room in the queue.
+    /// Sends a request however full the queue is, for a thread that waits for its responses.
     pub fn send_blocking(&self, request: Request) -> Result<(), NodeError> {
-        let sender = self.sender.lock().clone().ok_or_else(stopped)?;
-        sender.send(request).map_err(|_| stopped())
+        self.sender.send(request)
     }
 
     /// Whether the device is being closed.
@@ -405,7 +392,7 @@ impl Device {
 
     /// Ends the writer when it has answered everything that waits.
     pub fn join(&self) {
-        self.sender.lock().take();
+        self.sender.close();
         if let Some(thread) = self.thread.lock().take() {
             self.shared.health.join(thread);
         }
@@ -549,6 +536,6 @@ impl Device {
     }
 }
 
-fn stopped() -> NodeError {
+pub(super) fn stopped() -> NodeError {
     NodeError::Unavailable("the device is stopped".into())
 }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::io::{self, IoSlice};
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kodiak_storage_api::{
@@ -118,7 +119,7 @@ impl Item {
 }
 
 /// A name that may stand only once in a group, since its check reads the index.
-#[derive(PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Name {
     /// An object.
     Object(ObjectKey),
@@ -129,6 +130,16 @@ pub enum Name {
 }
 
 impl Request {
+    /// The bytes of object data that it writes.
+    pub fn data_len(&self) -> usize {
+        match self {
+            Request::Object(write, _) | Request::Learn(write, _) => write.inline.iter().map(Bytes::len).sum(),
+            Request::Block(block, _) => block.data.iter().map(Bytes::len).sum(),
+            Request::Move(moved, _) => moved.data.len(),
+            _ => 0,
+        }
+    }
+
     /// The names whose state in the index this request is checked against.
     pub fn names(&self) -> Vec<Name> {
         let item = |key: &ItemKey| match key {
@@ -250,8 +261,8 @@ impl Group {
         Ok(location)
     }
 
-    /// Writes and syncs the group: after `Ok` every needle of it is on stable storage.
-    pub fn write(&self, tail: &mut Tail) -> io::Result<()> {
+    /// Writes and syncs the group: after `Ok` every needle of it is on stable storage. Returns the time of the sync.
+    pub fn write(&self, tail: &mut Tail) -> io::Result<Duration> {
         debug_assert_eq!(tail.position().1, self.start, "a group is appended at the end of the log");
         tail.zero_ahead(self.end)?;
         let Some(volume) = tail.volume() else { return Err(io::ErrorKind::NotFound.into()) };
@@ -275,7 +286,8 @@ impl Group {
         }
         debug_assert_eq!(at, self.end, "records are written where the index will look for them");
         volume.file.write_at(&mut slices, begin)?;
-        volume.file.sync()
+        let written = Instant::now();
+        volume.file.sync().map(|()| written.elapsed())
     }
 
     /// Lets go of the clients' data as soon as it is written.

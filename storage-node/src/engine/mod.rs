@@ -16,6 +16,7 @@ pub(crate) mod index_location;
 pub(crate) mod needle;
 pub(crate) mod pool;
 pub(crate) mod private;
+mod queue;
 pub(crate) mod recover;
 pub(crate) mod reserve;
 pub(crate) mod rows;

@@ -5,6 +5,7 @@
 //! the needle, because each index records how far it has flushed each log ([`crate::engine::sources`]).
 
 mod claims;
+mod limits;
 mod meters;
 mod notes;
 mod publish;
@@ -15,7 +16,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
-use crossbeam_channel::Receiver;
 use kodiak_storage_api::{
     BlockKey, BlockWrite, Clock, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey, NodeError, Notes,
     ObjectKey, ObjectWrite, Promise, Refusal, Row, Timestamp, Vote, Votes,
@@ -34,17 +34,13 @@ use crate::engine::index::ObjectEntry;
 use crate::engine::needle::{
     BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Kind, ObjectMetaRef, RowsMeta,
 };
+use crate::engine::queue::Receiver;
 use crate::engine::recover::Checkpoint;
 use crate::engine::reserve::Claim;
 use crate::engine::sources::Sources;
 use crate::engine::volume::Tail;
 use crate::object::promise::Ceiling;
 use crate::replica::forget;
-
-/// A group closes when it has this many bytes: about what a disk takes in one sync's time.
-const GROUP_BYTES: u64 = 8 << 20;
-/// A group closes when it has this many needles: bounds the first one's wait.
-const GROUP_ITEMS: usize = 512;
 
 /// A device's state that its writer shares with readers and workers.
 pub struct Shared {
@@ -77,8 +73,9 @@ pub struct Writer {
     node: Arc<Devices>,
     tail: Tail,
     group: Group,
-    requests: Arc<Receiver<Request>>,
+    requests: Receiver,
     carried: Option<Request>,
+    sync_time: limits::SyncTime,
     votes: Votes,
     meters: meters::Meters,
     ceiling: Arc<Ceiling>,
@@ -104,7 +101,7 @@ impl Writer {
         shared: Arc<Shared>,
         node: Arc<Devices>,
         tail: Tail,
-        requests: Arc<Receiver<Request>>,
+        requests: Receiver,
         ceiling: Arc<Ceiling>,
     ) -> Writer {
         let votes = Votes::after(ceiling.reached());
@@ -117,14 +114,15 @@ impl Writer {
             group: Group::default(),
             requests,
             carried: None,
+            sync_time: limits::SyncTime::default(),
             votes,
             ceiling,
         }
     }
 
-    /// Runs until every sender is gone.
+    /// Runs until the channel is closed and empty.
     pub fn run(mut self) {
-        while let Some(first) = self.carried.take().or_else(|| self.requests.recv().ok()) {
+        while let Some(first) = self.carried.take().or_else(|| self.requests.recv()) {
             if !self.shared.health.is_ok() {
                 refuse(first, self.shared.health.refusal());
                 continue;
@@ -157,13 +155,20 @@ impl Writer {
 
     fn gather<'a>(&mut self, first: Request, directories: &'a Directories, guards: &mut Guards<'a>) {
         let mut next = Some(first);
+        let limits = self.sync_time.limits(self.requests.is_contended());
         while let Some(request) = next {
+            if limits.excludes(&self.group, &request) {
+                self.carried = Some(request);
+                return;
+            }
             if let Err(again) = self.add(request, directories, guards) {
                 self.carried = Some(again);
                 return;
             }
-            let full = self.group.bytes() >= GROUP_BYTES || self.group.items.len() >= GROUP_ITEMS;
-            next = if full { None } else { self.requests.try_recv().ok() };
+            if limits.is_full(&self.group) {
+                return;
+            }
+            next = if self.group.moves { self.requests.try_recv_move() } else { self.requests.try_recv() };
         }
     }
 
@@ -377,12 +382,15 @@ impl Writer {
     fn commit(&mut self, guards: Guards<'_>) {
         if !self.group.items.is_empty() {
             let begun = Instant::now();
-            if let Err(error) = self.group.write(&mut self.tail) {
-                // Answering versions that are stored already may lock the same shards.
-                drop(guards);
-                return self.fail(&error);
+            match self.group.write(&mut self.tail) {
+                Ok(sync) => self.sync_time.record(sync),
+                Err(error) => {
+                    // Answering versions that are stored already may lock the same shards.
+                    drop(guards);
+                    return self.fail(&error);
+                }
             }
-            self.meters.record(&self.group, begun.elapsed(), self.requests.len());
+            self.meters.record(&self.group, begun.elapsed(), self.requests.waiting());
             self.group.release();
             self.tail.advance(self.group.end());
         }

@@ -14,18 +14,18 @@
 mod tests;
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kodiak_storage_api::fair::{FairPermit, FairSemaphore, Flow};
 use kodiak_storage_api::{BLOCK_SIZE, Buffer, Buffers, Extent, ObjectPath, PolicyIndex, budget};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use super::download::Pieces;
 use super::upload::Blocks;
 use super::{SharedStore, StoreError};
-use crate::memory::{self, Pool};
+use crate::memory::Pool;
 
 /// The unit in which memory is granted. It divides the block size.
 const PAGE: usize = 64 << 10;
@@ -40,7 +40,7 @@ const SLOW_BLOCK: Duration = Duration::from_secs(1);
 pub(super) struct UploadMemory {
     buffers: Buffers,
     /// One permit for each buffer that may wait for a client.
-    direct: Arc<Semaphore>,
+    direct: FairSemaphore,
     /// One permit for each page.
     pages: Pool,
 }
@@ -54,7 +54,7 @@ impl Default for UploadMemory {
 
 impl UploadMemory {
     fn new(direct: usize, pages: usize) -> UploadMemory {
-        let direct = Arc::new(Semaphore::new(direct));
+        let direct = FairSemaphore::new(direct);
         UploadMemory { buffers: Buffers::default(), direct, pages: Pool::new(pages) }
     }
 }
@@ -93,7 +93,7 @@ impl Gathered {
 /// A block buffer that receives bytes straight from the client.
 struct Direct {
     block: Gathered,
-    _permit: OwnedSemaphorePermit,
+    _permit: FairPermit,
 }
 
 /// One or more full pages.
@@ -147,7 +147,7 @@ impl Partial {
             len: 0,
             waited: Duration::ZERO,
         };
-        if let Ok(permit) = store.upload_memory.direct.clone().try_acquire_owned() {
+        if let Some(permit) = store.upload_memory.direct.try_acquire() {
             partial.enter_buffer(permit).await?;
         }
         Ok(partial)
@@ -155,6 +155,10 @@ impl Partial {
 
     pub(super) fn is_full(&self) -> bool {
         self.len == BLOCK_SIZE
+    }
+
+    fn flow(&self) -> Flow {
+        Flow::of_bucket(self.owner.account(), self.owner.container(), ())
     }
 
     fn is_slow(&self) -> bool {
@@ -226,7 +230,7 @@ impl Partial {
                     self.pages.push(Pages { bytes: std::mem::take(&mut self.tail), _permit: permit });
                     return Ok(());
                 }
-                permit = memory::acquire(direct, 1), if !self.is_slow() => {
+                permit = direct.acquire(self.flow()), if !self.is_slow() => {
                     return self.enter_buffer(permit).await;
                 }
                 () = pages.contended(), if self.is_slow() && !self.pages.is_empty() => {}
@@ -238,14 +242,14 @@ impl Partial {
     async fn buffer(&self) -> Result<Gathered, StoreError> {
         let buffers = &self.store.upload_memory.buffers;
         let buffer = match self.position {
-            Position::First => buffers.take_small().await?,
-            Position::Later => buffers.take().await?,
+            Position::First => buffers.take_small_for(self.flow()).await?,
+            Position::Later => buffers.take_for(self.flow()).await?,
         };
         let is_replicated = self.store.map().codec(self.policy)?.is_none();
         Ok(Gathered { buffer, blake3: is_replicated.then(blake3::Hasher::new) })
     }
 
-    async fn enter_buffer(&mut self, permit: OwnedSemaphorePermit) -> Result<(), StoreError> {
+    async fn enter_buffer(&mut self, permit: FairPermit) -> Result<(), StoreError> {
         self.direct = Some(Direct { block: self.assemble().await?, _permit: permit });
         Ok(())
     }

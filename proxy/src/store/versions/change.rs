@@ -7,10 +7,10 @@ use bytes::Bytes;
 use kodiak_storage_api::{
     Layout, ObjectPath, ObjectRecord, Pending, PolicyIndex, Timestamp, Version, VersionId,
 };
-use tokio::sync::MutexGuard;
 
 use super::NULL;
 use super::journal::{KeyState, Step};
+use crate::store::locks::KeyGuard;
 use crate::store::register::{Register, Retries};
 use crate::store::transfer::{is_importing, refuse_on_replica};
 use crate::store::{NewObject, Store, StoreError, WriteError};
@@ -102,7 +102,7 @@ pub(super) struct Attempts<'a> {
     is_recorded: bool,
     conflicts: u32,
     retries: Retries,
-    _turn: MutexGuard<'a, ()>,
+    _turn: KeyGuard<'a>,
 }
 
 impl Store {

@@ -1,0 +1,76 @@
+//! Shares the CPU between accounts, their keys and their buckets. See `docs/design/fairness.md`.
+//!
+//! Tokio runs tasks in the order of their wake-ups, so a caller's share would grow with its connections. Here a
+//! connection that is woken first waits in a fair queue, and Tokio gets only a short window of work at a time.
+//! A connection holds its place in that window only until its poll returns, and never while it waits for I/O.
+
+mod run_queue;
+mod task;
+#[cfg(test)]
+mod tests;
+
+use std::cell::Cell;
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use kodiak_storage_api::fair::Flow;
+
+use crate::store::StoreError;
+use run_queue::RunQueue;
+
+/// A new request is refused if its caller's work waits for the CPU for longer than this.
+const MAX_WAIT: Duration = Duration::from_secs(5);
+/// More threads would contend for the lock of one queue.
+const THREADS_PER_QUEUE: usize = 4;
+
+/// The caller of a connection's latest request.
+#[derive(Clone, Copy)]
+struct Caller {
+    flow: Flow,
+    /// How long the connection has waited in that flow for its current poll.
+    waited: Duration,
+}
+
+thread_local! {
+    /// Set while a connection is polled.
+    static CALLER: Cell<Option<Caller>> = const { Cell::new(None) };
+}
+
+/// Charges the current connection's work to an authenticated caller from now on.
+///
+/// Fails if that caller already has too much work waiting. Other callers do not wait for that work, and are not refused.
+pub(crate) fn identify(account: &str, caller: &str, bucket: &str) -> Result<(), StoreError> {
+    let Some(previous) = CALLER.get() else { return Ok(()) };
+    let flow = Flow::new(account, caller, bucket);
+    CALLER.set(Some(Caller { flow, waited: Duration::ZERO }));
+    if previous.waited > MAX_WAIT && previous.flow.has_same_parent(&flow) {
+        metrics::counter!("kodiak_requests_shed_total").increment(1);
+        return Err(StoreError::Overloaded);
+    }
+    Ok(())
+}
+
+/// Schedules the connections of one listener.
+pub(crate) struct Scheduler {
+    queues: Vec<Arc<RunQueue>>,
+    connections: AtomicUsize,
+}
+
+impl Scheduler {
+    /// Must be called within the runtime that will run the connections.
+    pub(crate) fn new() -> Scheduler {
+        let threads = tokio::runtime::Handle::current().metrics().num_workers();
+        let new_queue = |_| Arc::new(RunQueue::new(threads.min(THREADS_PER_QUEUE)));
+        let queues = (0..threads.div_ceil(THREADS_PER_QUEUE)).map(new_queue).collect();
+        Scheduler { queues, connections: AtomicUsize::new(0) }
+    }
+
+    /// Runs a connection. Until it calls [`identify`], as a health check never does, it is charged to its address.
+    pub(crate) async fn run<F: Future>(&self, peer: IpAddr, connection: Pin<&mut F>) -> F::Output {
+        let queue = &self.queues[self.connections.fetch_add(1, Ordering::Relaxed) % self.queues.len()];
+        task::run(queue.clone(), Flow::new((), peer, ()), connection).await
+    }
+}
