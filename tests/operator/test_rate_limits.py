@@ -77,6 +77,9 @@ def status(request):
         response = request()
     except ClientError as error:
         response = error.response
+        # STS reports the same refusal with another code and status.
+        if (error.operation_name, response["Error"]["Code"]) == ("GetCallerIdentity", "Throttling"):
+            return 503
         assert (response["Error"]["Code"] == "SlowDown") == (response["ResponseMetadata"]["HTTPStatusCode"] == 503)
     return response["ResponseMetadata"]["HTTPStatusCode"] if isinstance(response, dict) else response.status_code
 
@@ -135,7 +138,8 @@ def test_an_account_is_limited_on_every_route_until_the_limit_is_removed(node):
     limited["Swift"] = partial(node.swift().send, "GET", "/private/page")
     send = Api(node.endpoints()["s3"]["url"]).send
     free = {path: partial(send, "GET", path) for path in ("/healthcheck", "/minio/health/live")}
-    free["another account"] = partial(node.s3(**keys_of("other:app")).head_object, Bucket="public", Key="page")
+    other = node.s3(**keys_of("other:app"))
+    free["another account"] = partial(other.head_object, Bucket=f"{ACCOUNT}__public", Key="page")
     before = refusals(node)
 
     set_limit(node, account=ACCOUNT, requests_per_second=1)
@@ -169,7 +173,8 @@ def test_a_key_is_limited_together_with_its_sessions(node):
 def test_denied_strangers_use_up_no_limit(node):
     requests = signed_s3_requests(node.s3(**keys_of("kodiak:backup", "wrong")))
     requests |= signed_swift_requests(node, "wrong") | anonymous_requests(node, "private")
-    requests["another account"] = partial(node.s3(**keys_of("other:app")).get_object, **PRIVATE)
+    other = node.s3(**keys_of("other:app"))
+    requests["another account"] = partial(other.get_object, Bucket=f"{ACCOUNT}__private", Key="page")
     of_key = section("key", access_key="kodiak:backup", requests_per_second=1)
     drop_in(node, of_key + section(account=ACCOUNT, requests_per_second=1), "limits.toml")
     node.cli("config", "reload")
