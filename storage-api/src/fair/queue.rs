@@ -43,6 +43,10 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
     /// The number of a flow's waiting items.
     pub fn len_of(&self, flow: Flow) -> usize {
         flow.0.iter().try_fold(self, |level, name| level.children.get(name)).map_or(0, |level| level.len)

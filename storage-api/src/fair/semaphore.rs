@@ -38,6 +38,13 @@ impl FairSemaphore {
         self.take(&mut self.0.lock())
     }
 
+    /// Whether a flow may join a queue of this capacity. Its waiters must be fewer than an eighth of the free places,
+    /// so the flow with the most is refused first.
+    pub(crate) fn has_place_for(&self, flow: Flow, capacity: usize) -> bool {
+        let state = self.0.lock();
+        8 * state.waiters.len_of(flow) + state.waiters.len() < capacity
+    }
+
     /// Waits for a permit. Safe to cancel.
     pub async fn acquire(&self, flow: Flow) -> FairPermit {
         loop {

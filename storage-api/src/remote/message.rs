@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use crate::fair::Flow;
 use crate::{
     BlockInfo, BlockKey, BlockWrite, Digest, DirectoryInfo, DirectoryKey, DirectoryWrite, Item, ItemCopy,
     ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row,
@@ -101,6 +102,20 @@ impl Call {
             Call::Filled { .. } => "filled",
             Call::Forget { .. } => "forget",
         }
+    }
+
+    /// Its place in a fair queue. Only writes of objects and blocks name their account and bucket.
+    pub(super) fn flow(&self) -> Flow {
+        let path = match self {
+            Call::WriteObject(write) | Call::LearnObject(write) => &write.path,
+            Call::WriteBlock(block) => &block.owner,
+            Call::ReadBlock { key, .. } => return Flow::new(self.name(), key.data, ()),
+            Call::ReadDirectory { key } | Call::WriteRows { key, .. } | Call::ListRows { key, .. } => {
+                return Flow::new(self.name(), key, ());
+            }
+            _ => return Flow::new(self.name(), (), ()),
+        };
+        Flow::of_bucket(path.account(), path.container(), ())
     }
 
     /// Whether it carries so much that it must not stand in the way of messages.

@@ -33,7 +33,7 @@ pub struct Settings {
     pub message_deadline: Duration,
     /// Longest time for a block. Default 15 s.
     pub block_deadline: Duration,
-    /// Messages under way at once; more are refused as overload. Default 1024.
+    /// Messages under way at once; up to a quarter more wait briefly, and the rest are refused. Default 1024.
     pub messages: usize,
     /// Blocks under way at once; more wait for their turn while the peer responds. Default 64.
     pub blocks: usize,
@@ -54,6 +54,8 @@ impl Default for Settings {
 /// Calls of one kind: so many at once, each for so long.
 struct Lane {
     room: FairSemaphore,
+    /// The most messages that wait for a turn.
+    queue_capacity: usize,
     deadline: Duration,
     pace: Pace,
     responses: AtomicU32,
@@ -65,6 +67,7 @@ impl Lane {
     fn new(room: usize, deadline: Duration) -> Lane {
         Lane {
             room: FairSemaphore::new(room),
+            queue_capacity: room / 4,
             deadline,
             pace: Pace::default(),
             responses: 0.into(),
@@ -73,10 +76,17 @@ impl Lane {
     }
 
     /// Waits for a turn until the deadline, unless the peer stops responding. A waiting read holds no data.
-    async fn wait(&self, flow: Flow) -> Option<FairPermit> {
+    ///
+    /// No memory budget bounds messages, so they need a place in the queue. They wait for a fifth of the deadline.
+    async fn wait(&self, flow: Flow, is_bulk: bool) -> Option<FairPermit> {
         const LOOKS: u32 = 5;
+        if !is_bulk && !self.room.has_place_for(flow, self.queue_capacity) {
+            return None;
+        }
+
+        let looks = if is_bulk { LOOKS } else { 1 };
         let mut turn = std::pin::pin!(self.room.acquire(flow));
-        for _ in 0..LOOKS {
+        for _ in 0..looks {
             let responses = self.responses.load(Ordering::Relaxed);
             if self.stalled_at.load(Ordering::Relaxed) == responses {
                 break;
@@ -214,15 +224,12 @@ impl RemoteNode {
                 | Call::WriteDirectory { .. }
         );
         let write = is_write.then(|| self.missed_writes.begin());
-        let flow = match &call {
-            Call::WriteBlock(block) => Flow::of_bucket(block.owner.account(), block.owner.container(), ()),
-            _ => Flow::default(),
-        };
+        let room = lane.room.try_acquire().ok_or_else(|| call.flow());
         let frame = self.frame(device, call, payload, lane)?;
         let ended = |outcome| self.meters.ended(name, outcome, begun.elapsed());
-        let room = match lane.room.try_acquire() {
-            None if bulk && self.link.breaker.is_closed() => Box::pin(lane.wait(flow)).await,
-            room => room,
+        let room = match room {
+            Err(flow) if self.link.breaker.is_closed() => Box::pin(lane.wait(flow, bulk)).await,
+            room => room.ok(),
         };
         let Some(_room) = room else {
             ended(Outcome::Overloaded);
@@ -567,5 +574,54 @@ impl StorageNode for RemoteNode {
             Reply::Forgotten(count) => Ok(count),
             _ => self.odd(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::KeyHash;
+
+    const DEADLINE: Duration = Duration::from_secs(5);
+
+    fn full_lane() -> (Lane, Vec<FairPermit>) {
+        let lane = Lane::new(1024, DEADLINE);
+        let in_flight = std::iter::from_fn(|| lane.room.try_acquire()).collect();
+        (lane, in_flight)
+    }
+
+    async fn message(lane: &Lane, bucket: u128) -> Option<FairPermit> {
+        let key = DirectoryKey { hash: KeyHash(bucket.to_le_bytes()) };
+        lane.wait(Call::ReadDirectory { key }.flow(), false).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_heaviest_bucket_is_refused_while_another_gets_a_turn() {
+        let (lane, mut in_flight) = full_lane();
+        let mut flood: Vec<_> = (0..1000).map(|_| Box::pin(message(&lane, 1))).collect();
+        flood.retain_mut(|call| call.now_or_never().is_none());
+        assert_eq!(flood.len(), 29);
+
+        let mut quiet = Box::pin(message(&lane, 2));
+        assert!(quiet.as_mut().now_or_never().is_none());
+        in_flight.truncate(1022);
+        assert!(quiet.await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_messages_wait_for_a_silent_peer_and_only_once() {
+        let (lane, _in_flight) = full_lane();
+        let mut calls: Vec<_> = (0..1000).map(|bucket| Box::pin(message(&lane, bucket))).collect();
+        calls.retain_mut(|call| call.now_or_never().is_none());
+        assert_eq!(calls.len(), 256);
+
+        let (lane, _in_flight) = full_lane();
+        let start = Instant::now();
+        for bucket in 0..3 {
+            assert!(message(&lane, bucket).await.is_none());
+        }
+        assert_eq!(start.elapsed().as_secs(), 1);
     }
 }
