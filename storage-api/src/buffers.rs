@@ -90,6 +90,10 @@ impl Buffers {
         self.take_with(flow, SMALL).await
     }
 
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.room.available_permits() == 0
+    }
+
     async fn take_with(&self, flow: Flow, capacity: usize) -> Result<Buffer, NodeError> {
         let room = tokio::time::timeout(PATIENCE, self.room.acquire(flow)).await;
         let Ok(room) = room else { return Err(NodeError::Overloaded) };

@@ -20,7 +20,8 @@ use http_body_util::BodyExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Versions, wire};
+use super::{Request, Versions, wire};
+use crate::fair::Flow;
 use crate::{BLOCK_SIZE, Buffer, Buffers};
 
 const HEAD: usize = 5;
@@ -118,6 +119,11 @@ impl Received {
         postcard::from_bytes(&self.message).map_err(|error| FrameError::Unreadable(error.to_string()))
     }
 
+    /// The flow of a request. A malformed one is refused later, when the server reads it.
+    fn flow(&self) -> Flow {
+        postcard::from_bytes::<Request>(&self.message).map(|request| request.call.flow()).unwrap_or_default()
+    }
+
     /// The payload in one piece: copied only if it came in several.
     pub fn joined(payload: Vec<Bytes>) -> Bytes {
         match <[Bytes; 1]>::try_from(payload) {
@@ -181,13 +187,13 @@ where
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| FrameError::Unreadable(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
-        let Some((_, buffer)) = &mut block else {
+        let Some((received, buffer)) = &mut block else {
             pieces.push(data);
             match Received::split(pieces.clone()) {
                 Ok(mut received) => {
                     let mut buffer = None;
                     for piece in std::mem::take(&mut received.payload) {
-                        gather(&mut buffer, buffers, &piece).await?;
+                        gather(&mut buffer, buffers, &received, &piece).await?;
                     }
                     block = Some((received, buffer));
                 }
@@ -197,17 +203,25 @@ where
             }
             continue;
         };
-        gather(buffer, buffers, &data).await?;
+        gather(buffer, buffers, received, &data).await?;
     }
     let (mut received, buffer) = block.ok_or(FrameError::Short)?;
     received.payload.extend(buffer.map(Buffer::freeze));
     Ok(received)
 }
 
-async fn gather(buffer: &mut Option<Buffer>, buffers: &Buffers, bytes: &[u8]) -> Result<(), FrameError> {
+async fn gather(
+    buffer: &mut Option<Buffer>,
+    buffers: &Buffers,
+    received: &Received,
+    bytes: &[u8],
+) -> Result<(), FrameError> {
     let buffer = match buffer {
         Some(buffer) => buffer,
-        None => buffer.insert(buffers.take().await.map_err(|_| FrameError::Overloaded)?),
+        None => {
+            let flow = if buffers.is_exhausted() { received.flow() } else { Flow::default() };
+            buffer.insert(buffers.take_for(flow).await.map_err(|_| FrameError::Overloaded)?)
+        }
     };
     if buffer.push(bytes).is_empty() { Ok(()) } else { Err(FrameError::Long(BLOCK_SIZE)) }
 }
@@ -264,7 +278,9 @@ impl Body for Chunks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::remote::{Request, Response};
+    use crate::remote::{Call, Head, Response};
+    use crate::{BlockKey, BlockWrite, DataId, KeyHash, ObjectPath, PolicyIndex, Timestamp};
+    use futures_util::FutureExt;
     use proptest::prelude::*;
 
     fn wire(frame: Frame) -> Vec<u8> {
@@ -322,6 +338,42 @@ mod tests {
         let cut = wire(message())[..100].to_vec();
         let body = http_body_util::Full::new(Bytes::from(cut));
         assert_eq!(collect_block(body, &Buffers::default()).await.expect_err("cut"), FrameError::Short);
+    }
+
+    fn block_of(bucket: &str) -> Chunks {
+        let place = KeyHash([0; 16]).place();
+        let block = BlockWrite {
+            key: BlockKey { policy: PolicyIndex(0), place, data: DataId([1; 16]), index: 0 },
+            owner: ObjectPath::new("a", bucket, "o"),
+            digest: [0; 32],
+            data: Vec::new(),
+        };
+        let request = Request {
+            head: Head { cluster: "c".into(), epoch: 1, clock: Timestamp::ZERO },
+            patience: 1000,
+            device: "d1".into(),
+            row_device: None,
+            call: Call::WriteBlock(Box::new(block)),
+        };
+        Frame::new(&request, vec![Bytes::from_static(b"data")], Versions::CURRENT.newest).unwrap().into()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn buckets_take_turns_for_the_buffers() {
+        let buffers = Buffers::default();
+        let mut held = Vec::new();
+        while !buffers.is_exhausted() {
+            held.push(buffers.take_small().await.unwrap());
+        }
+
+        let receive = |bucket| Box::pin(collect_block(block_of(bucket), &buffers));
+        let mut flood = ["flood"; 20].map(receive);
+        assert!(flood.iter_mut().all(|block| block.now_or_never().is_none()));
+        let mut quiet = receive("quiet");
+        assert!(quiet.as_mut().now_or_never().is_none());
+
+        held.truncate(held.len() - 2);
+        assert_eq!(Received::joined(quiet.await.unwrap().payload), "data");
     }
 
     proptest! {
