@@ -15,6 +15,7 @@ use kodiak_storage_api::{
 
 use crate::account_container::directories::Fence;
 use crate::account_container::listing::{self, Prefixes};
+use crate::engine::deadline::Purpose;
 use crate::engine::device::Device;
 use crate::engine::group::Request;
 use crate::engine::needle::Forgotten;
@@ -77,7 +78,7 @@ impl Node {
             }
             Ok(page)
         };
-        device.blocking(list).await
+        device.blocking_for(Purpose::Directory(key), list).await
     }
 }
 
@@ -139,7 +140,9 @@ impl StorageNode for Node {
                 Ok(NoteReply::Yes)
             }
             Note::IsChosen(key, ballot) => {
-                let entry = device.blocking(move |device| device.shared.applier.object(&key)).await?;
+                let entry = device
+                    .blocking_for(Purpose::Record, move |device| device.shared.applier.object(&key))
+                    .await?;
                 Ok(entry.is_some_and(|entry| entry.chosen && entry.stamp.ballot == ballot).into())
             }
             Note::Close(key, _) | Note::IsOpen(key, _) if !self.has_object(index, &device, key).await? => {
@@ -227,7 +230,7 @@ impl StorageNode for Node {
         if let Some(info) = device.shared.directories.read_cached(&key)? {
             return Ok(info);
         }
-        device.blocking(move |device| device.shared.directories.read(&key)).await
+        device.blocking_for(Purpose::Directory(key), move |device| device.shared.directories.read(&key)).await
     }
 
     fn cached_directory(&self, device: DeviceIndex, key: DirectoryKey) -> Option<Arc<Directory>> {
@@ -257,7 +260,9 @@ impl StorageNode for Node {
             RowDurability::Volatile if !device.shared.health.is_ok() => Err(device.shared.health.refusal()),
             RowDurability::Volatile => {
                 device
-                    .blocking(move |device| device.shared.directories.put_rows(&key, rows.iter(), Fence::Up))
+                    .blocking_for(Purpose::Directory(key), move |device| {
+                        device.shared.directories.put_rows(&key, rows.iter(), Fence::Up)
+                    })
                     .await
             }
         };

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
-use kodiak_storage_api::NodeError;
-use tokio::sync::{Notify, Semaphore};
+use kodiak_storage_api::fair::{FairSemaphore, Flow};
+use kodiak_storage_api::{DataId, DirectoryKey, NodeError};
+use tokio::sync::Notify;
 
 use crate::engine::health::Health;
 
@@ -24,6 +25,19 @@ const PROBE_AFTER: Duration = Duration::from_secs(3);
 /// The blocking threads that the reads of one device can occupy.
 pub const READ_THREADS: usize = 32;
 const SLOTS: usize = 32;
+
+/// What a blocking thread is needed for. Reads name no account, so each variant gets an equal share of the turns.
+#[derive(Clone, Copy, Hash)]
+pub enum Purpose {
+    /// An object's record, which includes a small object's data.
+    Record,
+    SmallRange(DataId),
+    LargeRange(DataId),
+    /// The record or the listing of an account or a container.
+    Directory(DirectoryKey),
+    /// Repair and other background work.
+    Upkeep,
+}
 
 /// The disk operations of one device that are in progress.
 #[derive(Default)]
@@ -65,7 +79,7 @@ pub struct Deadline {
     pub is_replicated: AtomicBool,
     is_hung: AtomicBool,
     declared: Notify,
-    readers: Arc<Semaphore>,
+    readers: FairSemaphore,
     /// Cloned by each thread of [`Health::detached`].
     helpers: Arc<()>,
 }
@@ -77,7 +91,7 @@ impl Default for Deadline {
             is_replicated: false.into(),
             is_hung: false.into(),
             declared: Notify::new(),
-            readers: Arc::new(Semaphore::new(READ_THREADS)),
+            readers: FairSemaphore::new(READ_THREADS),
             helpers: Arc::default(),
         }
     }
@@ -144,14 +158,19 @@ impl Health {
     /// Runs a step on one of the device's blocking threads.
     pub async fn blocking<T: Send + 'static>(
         &self,
+        purpose: Purpose,
         step: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let readers = self.deadline.readers.clone();
-        if readers.available_permits() == 0 && self.deadline.is_shedding() {
+        let readers = &self.deadline.readers;
+        let free = readers.try_acquire();
+        if free.is_none() && self.deadline.is_shedding() {
             return Err(self.too_slow());
         }
-        let run = async {
-            let permit = readers.acquire_owned().await;
+        let run = async move {
+            let permit = match free {
+                Some(permit) => permit,
+                None => readers.acquire(Flow::new(std::mem::discriminant(&purpose), purpose, ())).await,
+            };
             let mut running = tokio::task::spawn_blocking(move || (step(), permit).0);
             match tokio::time::timeout(PROBE_AFTER, &mut running).await {
                 Ok(ended) => ended,
@@ -213,6 +232,8 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
+    use std::task::{Context, Waker};
+
     use super::*;
 
     #[test]
@@ -229,5 +250,25 @@ mod tests {
         assert_eq!((declared, deadline.has_drained()), (vec![HUNG_TICKS], false));
         running.clear();
         assert!(deadline.is_hung() && deadline.has_drained());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_read_passes_the_queued_reads_of_large_objects() {
+        for purpose in [Purpose::Record, Purpose::SmallRange(DataId([0; 16]))] {
+            let health = Health::new("d1");
+            let mut busy: Vec<_> = std::iter::from_fn(|| health.deadline.readers.try_acquire()).collect();
+            let flood = (0..100).map(|object| Purpose::LargeRange(DataId([object; 16])));
+            let mut reads = Vec::new();
+            for purpose in flood.chain([purpose]) {
+                let mut read = Box::pin(health.blocking(purpose, || Ok(())));
+                assert!(read.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+                reads.push(read);
+            }
+
+            // The large reads are not polled again, so they keep any thread that they get.
+            busy.truncate(READ_THREADS - 2);
+            let small = reads.pop().unwrap();
+            assert_eq!(tokio::time::timeout(TICK, small).await, Ok(Ok(())));
+        }
     }
 }

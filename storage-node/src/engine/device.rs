@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use crate::account_container::directories::Directories;
 use crate::engine::apply::Applier;
 use crate::engine::compact::{Cut, is_referenced};
+use crate::engine::deadline::Purpose;
 use crate::engine::devices::Devices;
 use crate::engine::folder::{Folder, VOLUMES};
 use crate::engine::group::{Done, Request};
@@ -336,8 +337,17 @@ impl Device {
         self: &Arc<Self>,
         step: impl FnOnce(&Device) -> Result<T, NodeError> + Send + 'static,
     ) -> Result<T, NodeError> {
+        self.blocking_for(Purpose::Upkeep, step).await
+    }
+
+    /// Like [`Device::blocking`], for a step that a client waits for.
+    pub async fn blocking_for<T: Send + 'static>(
+        self: &Arc<Self>,
+        purpose: Purpose,
+        step: impl FnOnce(&Device) -> Result<T, NodeError> + Send + 'static,
+    ) -> Result<T, NodeError> {
         let device = self.clone();
-        self.shared.health.blocking(move || step(&device)).await
+        self.shared.health.blocking(purpose, move || step(&device)).await
     }
 
     /// See [`Health::detached`](crate::engine::health::Health::detached).

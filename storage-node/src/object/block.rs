@@ -12,6 +12,7 @@ use bytes::Bytes;
 use kodiak_storage_api::{BlockKey, CHECKSUM_CHUNK, NodeError};
 
 use crate::engine::apply::damaged;
+use crate::engine::deadline::Purpose;
 use crate::engine::device::Device;
 use crate::engine::fault;
 use crate::engine::index::{BlockEntry, Family, block_key};
@@ -39,7 +40,9 @@ pub async fn block(device: &Arc<Device>, key: BlockKey, range: Range<u32>) -> Re
     if let Some(bytes) = request.attempt(device, Patience::Cached)? {
         return Ok(bytes);
     }
-    blocking(device, move |device| request.attempt(device, Patience::Blocking)).await
+    let is_small = request.range.len() <= CHECKSUM_CHUNK;
+    let purpose = if is_small { Purpose::SmallRange(key.data) } else { Purpose::LargeRange(key.data) };
+    blocking(device, purpose, move |device| request.attempt(device, Patience::Blocking)).await
 }
 
 impl BlockRead {

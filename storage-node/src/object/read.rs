@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kodiak_storage_api::{NodeError, ObjectKey, StoredVersion, Tree};
 
 use crate::engine::apply::damaged;
+use crate::engine::deadline::Purpose;
 use crate::engine::device::Device;
 use crate::engine::fault;
 use crate::engine::index::{Family, ObjectEntry, object_key};
@@ -41,15 +42,17 @@ pub async fn object(
     if let Some(found) = object_attempt(device, &key, data, Patience::Cached)? {
         return Ok(found);
     }
-    blocking(device, move |device| object_attempt(device, &key, data, Patience::Blocking)).await
+    blocking(device, Purpose::Record, move |device| object_attempt(device, &key, data, Patience::Blocking))
+        .await
 }
 
 /// Runs a step that may wait on a blocking thread.
 pub(super) async fn blocking<T: Send + 'static>(
     device: &Arc<Device>,
+    purpose: Purpose,
     step: impl FnOnce(&Device) -> Attempt<T> + Send + 'static,
 ) -> Result<T, NodeError> {
-    let found = device.blocking(step).await?;
+    let found = device.blocking_for(purpose, step).await?;
     found.ok_or_else(|| NodeError::Unavailable("a blocking read returned no result".into()))
 }
 
