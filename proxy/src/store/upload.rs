@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use kodiak_storage_api::fair::Flow;
 use kodiak_storage_api::{
     BLOCK_SIZE, BlockKey, DataId, Extent, INLINE_MAX, Layout, ObjectPath, ObjectRecord, PolicyIndex,
 };
@@ -328,17 +329,18 @@ impl Upload {
         self.blocks.writes.spawn(async move {
             let next = async {
                 let hashers = || store.hashers.get_or_init(Hashers::start);
+                let flow = Flow::of_bucket(owner.account(), owner.container(), ());
                 let md5 = match cipher {
                     // Decrypting again costs less than keeping a second copy of the block.
                     Some(cipher) => {
                         let length = chunks::content_len(data.len() as u64);
                         hashers()
-                            .update_from(md5, length, cipher.content_of_block(id.1, data.clone()))
+                            .update_from(flow, md5, length, cipher.content_of_block(id.1, data.clone()))
                             .await?
                     }
                     None => match md5.last(&data) {
                         Ok(md5) => md5,
-                        Err(md5) => hashers().update(md5, data.clone()).await?,
+                        Err(md5) => hashers().update(flow, md5, data.clone()).await?,
                     },
                 };
                 // Nobody waits for the hash if the upload was given up.

@@ -7,9 +7,13 @@
 mod avx2;
 mod lanes;
 
+use std::sync::{Arc, Weak};
+
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use kodiak_storage_api::fair::{FairQueue, Flow};
 use md5_simd::{Md5, STATE_INIT};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::StoreError;
@@ -136,33 +140,43 @@ impl Job {
 
 /// The threads that hash.
 pub(super) struct Hashers {
-    /// Unbounded: the blocks of uploads are (see [`super::partial`]).
-    jobs: Sender<Job>,
+    /// Unbounded: the blocks of uploads are (see [`super::partial`]). The threads own it, so no job outlives them.
+    queue: Weak<Mutex<FairQueue<Job>>>,
+    /// One message for each queued job.
+    queued: Sender<()>,
 }
 
 impl Hashers {
     /// One thread for each four processors: with more, streams would be spread over threads rather than lanes.
     pub(super) fn start() -> Hashers {
-        let (jobs, waiting) = unbounded();
+        let queue = Arc::new(Mutex::new(FairQueue::<Job>::default()));
+        let (queued, waiting) = unbounded();
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         for number in 0..processors.div_ceil(4) {
+            let queue = queue.clone();
             let waiting = waiting.clone();
             let thread = std::thread::Builder::new().name(format!("md5-{number}"));
-            if let Err(error) = thread.spawn(move || run(&waiting)) {
+            if let Err(error) = thread.spawn(move || run(&queue, &waiting)) {
                 tracing::error!(%error, "failed to start a hashing thread");
             }
         }
-        Hashers { jobs }
+        Hashers { queue: Arc::downgrade(&queue), queued }
     }
 
     /// Goes on over `data`. Only the last piece of a stream may be other than whole blocks of 64 bytes.
-    pub(super) async fn update(&self, stream: Md5Stream, data: Bytes) -> Result<Md5Stream, StoreError> {
-        self.update_from(stream, data.len() as u64, std::iter::once(data)).await
+    pub(super) async fn update(
+        &self,
+        flow: Flow,
+        stream: Md5Stream,
+        data: Bytes,
+    ) -> Result<Md5Stream, StoreError> {
+        self.update_from(flow, stream, data.len() as u64, std::iter::once(data)).await
     }
 
     /// As [`Hashers::update`], for pieces that are produced on demand. Fails unless they add up to `length`.
     pub(super) async fn update_from(
         &self,
+        flow: Flow,
         stream: Md5Stream,
         length: u64,
         pieces: impl Iterator<Item = Bytes> + Send + 'static,
@@ -174,9 +188,9 @@ impl Hashers {
             stream.last(&pieces.collect::<Vec<_>>().concat().into()).unwrap_or_else(|unchanged| unchanged)
         } else {
             let (done, hashed) = oneshot::channel();
-            self.jobs
-                .send(Job { stream, data: Bytes::new(), more: Box::new(pieces), done })
-                .map_err(|_| gone())?;
+            let job = Job { stream, data: Bytes::new(), more: Box::new(pieces), done };
+            self.queue.upgrade().ok_or_else(gone)?.lock().push(flow, job, length as u32);
+            self.queued.send(()).map_err(|_| gone())?;
             hashed.await.map_err(|_| gone())?
         };
         match stream.length == expected {
@@ -187,14 +201,15 @@ impl Hashers {
 }
 
 /// Hashes until nobody can send any more.
-fn run(waiting: &Receiver<Job>) {
+fn run(queue: &Mutex<FairQueue<Job>>, waiting: &Receiver<()>) {
+    let next = |()| queue.lock().pop().map(|(job, _)| job);
     let mut jobs: Vec<Job> = Vec::with_capacity(LANES);
     loop {
         if jobs.is_empty() {
-            let Ok(job) = waiting.recv() else { return };
+            let Some(job) = waiting.iter().find_map(next) else { return };
             jobs.push(job);
         }
-        jobs.extend(waiting.try_iter().take(LANES - jobs.len()));
+        jobs.extend(waiting.try_iter().take(LANES - jobs.len()).filter_map(next));
         for job in jobs.extract_if(.., |job| !job.refill()) {
             // Nobody waits if the upload was given up.
             let _ = job.done.send(job.stream);
@@ -210,6 +225,8 @@ fn run(waiting: &Receiver<Job>) {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     #[tokio::test]
@@ -221,10 +238,39 @@ mod tests {
             let cut = length / 2 / 64 * 64;
             let mut stream = Md5Stream::new();
             for piece in [&bytes[..cut], &bytes[cut..]] {
-                stream = hashers.update(stream, Bytes::copy_from_slice(piece)).await.expect("hashed");
+                stream = hashers
+                    .update(Flow::default(), stream, Bytes::copy_from_slice(piece))
+                    .await
+                    .expect("hashed");
             }
             assert_eq!(stream.finalize(), md5_simd::digest(&bytes), "{length} bytes");
         };
         futures_util::future::join_all(lengths.map(digest)).await;
+    }
+
+    #[test]
+    fn a_short_block_passes_the_queued_blocks_of_another_bucket() {
+        let queue = Arc::new(Mutex::new(FairQueue::<Job>::default()));
+        let (queued, waiting) = unbounded();
+        let hashers = Hashers { queue: Arc::downgrade(&queue), queued };
+        let (started, order) = unbounded();
+        for (bucket, length) in
+            [("flood", 2 * AT_ONCE); 2 * LANES].into_iter().chain([("quiet", AT_ONCE + 1)])
+        {
+            let started = started.clone();
+            let pieces = std::iter::once_with(move || {
+                started.send(bucket).unwrap();
+                Bytes::from(vec![0u8; length])
+            });
+            let flow = Flow::of_bucket("a", bucket, ());
+            assert!(
+                hashers.update_from(flow, Md5Stream::new(), length as u64, pieces).now_or_never().is_none()
+            );
+        }
+
+        drop(hashers);
+        run(&queue, &waiting);
+        assert_eq!(order.len(), 2 * LANES + 1);
+        assert_eq!(order.try_recv(), Ok("quiet"));
     }
 }
