@@ -53,6 +53,11 @@ pub(crate) fn identify(account: &str, caller: &str, bucket: &str) -> Result<(), 
     Ok(())
 }
 
+/// The flow that the current connection is charged to.
+pub(crate) fn current_flow() -> Flow {
+    CALLER.get().map(|caller| caller.flow).unwrap_or_default()
+}
+
 /// Schedules the connections of one listener.
 pub(crate) struct Scheduler {
     queues: Vec<Arc<RunQueue>>,

@@ -1,13 +1,15 @@
 //! The budget of request bodies that are parsed as a whole: manifests, bulk deletes and XML.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kodiak_storage_api::budget::scaled;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use kodiak_storage_api::fair::{FairPermit, FairSemaphore, Flow};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Progress, RequestBody, RequestBodyError};
-use crate::memory::{self, Pool, guarded};
+use crate::fairness::current_flow;
+use crate::memory::{Pool, guarded};
 
 /// A body of up to this size needs no grant, like an object that is stored inline.
 const UNMETERED: usize = 256 << 10;
@@ -23,19 +25,20 @@ pub(super) struct BodyMemory {
     /// One permit for each byte.
     shared: Pool,
     /// Without these, bodies that each hold part of `shared` could wait for each other forever.
-    reserved: Arc<Semaphore>,
+    /// Callers take turns here, which lets a body pass another caller's queue for `shared`.
+    reserved: FairSemaphore,
 }
 
 /// The memory that one body may use.
 enum Grant {
     Unmetered,
     Shared(OwnedSemaphorePermit),
-    Reserved { _slot: OwnedSemaphorePermit },
+    Reserved { _slot: FairPermit },
 }
 
 impl BodyMemory {
     fn new(shared: usize, reserved_slots: usize) -> BodyMemory {
-        BodyMemory { shared: Pool::new(shared), reserved: Arc::new(Semaphore::new(reserved_slots)) }
+        BodyMemory { shared: Pool::new(shared), reserved: FairSemaphore::new(reserved_slots) }
     }
 
     /// See [`RequestBody::collect_up_to`].
@@ -61,14 +64,14 @@ impl BodyMemory {
             }
             if needed > all.capacity() {
                 let capacity = needed.next_power_of_two().min(declared as usize).max(needed);
-                grant = self.grow(grant, capacity).await;
+                grant = self.grow(grant, capacity, current_flow()).await;
                 all.reserve_exact(capacity - all.len());
             }
             all.extend_from_slice(&data);
         }
     }
 
-    async fn grow(&self, grant: Grant, capacity: usize) -> Grant {
+    async fn grow(&self, grant: Grant, capacity: usize, flow: Flow) -> Grant {
         let held = match grant {
             Grant::Unmetered if capacity > UNMETERED => None,
             Grant::Shared(held) => Some(held),
@@ -79,7 +82,7 @@ impl BodyMemory {
             Some(granted) => granted,
             None => tokio::select! {
                 biased;
-                slot = memory::acquire(&self.reserved, 1) => return Grant::Reserved { _slot: slot },
+                slot = self.reserved.acquire(flow) => return Grant::Reserved { _slot: slot },
                 granted = self.shared.acquire(missing) => granted,
             },
         };
@@ -92,8 +95,10 @@ impl BodyMemory {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
     use std::time::Duration;
 
+    use futures_util::FutureExt;
     use futures_util::future::join_all;
     use tokio::sync::mpsc;
 
@@ -144,5 +149,20 @@ mod tests {
     async fn a_declared_length_over_the_limit_is_refused_unread() {
         let memory = BodyMemory::new(MIB, 1);
         assert_eq!(memory.collect(&mut body(0, Duration::ZERO), MIB).await, Ok(None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_passes_the_waiting_bodies_of_another_caller() {
+        let memory = BodyMemory::new(0, 2);
+        let grow =
+            |account: &'static str| Box::pin(memory.grow(Grant::Unmetered, MIB, Flow::new(account, (), ())));
+        let held = [grow("flood").await, grow("flood").await];
+        let mut flood = ["flood"; 20].map(grow);
+        assert!(flood.iter_mut().all(|body| body.now_or_never().is_none()));
+        let mut quiet = grow("quiet");
+        assert!(quiet.as_mut().now_or_never().is_none());
+
+        drop(held);
+        assert!(quiet.now_or_never().is_some());
     }
 }
