@@ -25,7 +25,7 @@ use tokio::sync::watch;
 
 use crate::fairness::Scheduler;
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
-use crate::{logging, stages};
+use crate::{logging, rate_limits, stages};
 use meters::Meters;
 use paced::Paced;
 use socket::{LargeReads, Socket};
@@ -237,7 +237,9 @@ impl Shared {
         let took = begun.elapsed();
         let status = response.status().as_u16();
         traffic.record(&method, status, took);
-        if took.as_millis() as u64 >= self.settings.slow_request_ms {
+        if took.saturating_sub(rate_limits::delay_of(&response)).as_millis() as u64
+            >= self.settings.slow_request_ms
+        {
             let path = uri.path();
             tracing::warn!(%id, api = front.name(), %method, path, status, ?took, "slow request");
         }

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::ticket::Ticket;
 
@@ -18,8 +18,8 @@ pub(crate) struct Throttled<B> {
     ticket: Arc<Ticket>,
     /// The rest of the last frame.
     held: Bytes,
-    /// How many of the held bytes are charged, and the time at which they may pass.
-    turn: Option<(usize, Pin<Box<Sleep>>)>,
+    /// How many of the held bytes are charged, since when, and the time at which they may pass.
+    turn: Option<(usize, Instant, Pin<Box<Sleep>>)>,
 }
 
 impl<B> Throttled<B> {
@@ -59,8 +59,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Throttled<B> {
         }
 
         loop {
-            if let Some((bytes, timer)) = &mut this.turn {
+            if let Some((bytes, since, timer)) = &mut this.turn {
                 ready!(timer.as_mut().poll(context));
+                *this.ticket.delay.lock() += since.elapsed();
                 let bytes = *bytes;
                 return Poll::Ready(Some(Ok(this.release(bytes))));
             }
@@ -68,7 +69,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Throttled<B> {
             if wait.is_zero() {
                 return Poll::Ready(Some(Ok(this.release(bytes))));
             }
-            this.turn = Some((bytes, Box::pin(sleep(wait))));
+            this.turn = Some((bytes, Instant::now(), Box::pin(sleep(wait))));
         }
     }
 

@@ -14,6 +14,7 @@ use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -89,6 +90,14 @@ impl RateLimits {
     }
 }
 
+#[derive(Clone)]
+struct Delay(Duration);
+
+/// How long rate limits have held back the request of this response.
+pub(crate) fn delay_of<B>(response: &Response<B>) -> Duration {
+    response.extensions().get::<Delay>().map_or(Duration::ZERO, |Delay(delay)| *delay)
+}
+
 struct LimitedFront {
     front: Arc<dyn Front>,
     limits: Arc<RateLimits>,
@@ -125,9 +134,13 @@ impl Front for LimitedFront {
         let request = request.map(|body| RequestBody::throttled(Throttled::new(body, ticket.clone())));
         let handler = self.front.handle(request, context);
         Box::pin(async move {
-            let response = TICKET.scope(ticket.clone(), handler).await;
+            let mut response = TICKET.scope(ticket.clone(), handler).await;
             if ticket.limits().is_empty() {
                 return response;
+            }
+            let delay = *ticket.delay.lock();
+            if !delay.is_zero() {
+                response.extensions_mut().insert(Delay(delay));
             }
             response.map(|body| Throttled::new(body, ticket).boxed_unsync())
         })

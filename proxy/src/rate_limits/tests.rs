@@ -110,3 +110,40 @@ async fn removing_a_limit_releases_a_running_transfer() {
     tokio::join!(transfer(ticket, 100 * KIB), remove);
     assert_eq!(start.elapsed().as_secs(), 3);
 }
+
+/// Reads the body, and then works for this long.
+struct Working(Duration);
+
+#[async_trait::async_trait]
+impl Front for Working {
+    fn name(&self) -> &'static str {
+        "test"
+    }
+
+    async fn handle(&self, request: Request<RequestBody>, _: RequestContext) -> Response<ResponseBody> {
+        charge(ACCOUNT).await.unwrap();
+        let mut body = request.into_body();
+        while body.data().await.is_some() {}
+        sleep(self.0).await;
+        Response::new(crate::http::empty())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_time_outside_the_limits_counts_towards_a_slow_request() {
+    let work = Duration::from_millis(100);
+    for limit in [rule(1, 0), rule(0, 64 * KIB)] {
+        let front = table(of_account(limit)).enforce(Arc::new(Working(work)));
+        let upload = || {
+            let context = RequestContext { id: "id".into(), peer: "127.0.0.1:1".parse().unwrap() };
+            front.handle(Request::new(RequestBody::full(vec![0u8; 128 * KIB])), context)
+        };
+        upload().await;
+
+        let start = Instant::now();
+        let delay = delay_of(&upload().await);
+        assert!(delay > 5 * work, "{delay:?}");
+        // Timers are rounded up to milliseconds.
+        assert!(start.elapsed().abs_diff(delay + work) <= Duration::from_millis(2), "{delay:?}");
+    }
+}

@@ -50,6 +50,7 @@ pub(crate) async fn charge(account: &str) -> Result<(), SlowDown> {
     if !wait.is_zero() {
         // Boxed, to keep the timer out of every request's future.
         Box::pin(sleep(wait)).await;
+        TICKET.with(|ticket| *ticket.delay.lock() += wait);
     }
     Ok(())
 }
@@ -60,6 +61,8 @@ pub(super) struct Ticket {
     admission: OnceLock<Result<Vec<Arc<Limit>>, SlowDown>>,
     /// Bytes that were read before the admission. A form's signature arrives together with part of its file.
     early_bytes: AtomicUsize,
+    /// How long the limits have held the request back.
+    pub(super) delay: Mutex<Duration>,
 }
 
 impl Ticket {
@@ -69,6 +72,7 @@ impl Ticket {
             of_key: Mutex::default(),
             admission: OnceLock::new(),
             early_bytes: AtomicUsize::new(0),
+            delay: Mutex::default(),
         })
     }
 
