@@ -242,3 +242,13 @@ def test_an_invalid_limit_is_refused(node):
         drop_in(node, text, "limits.toml")
         assert message in refusal(node, "config", "reload"), text
     assert set(flood({"S3": node.s3().list_buckets})["S3"]) == {200}
+
+
+def test_a_limit_is_not_reported_as_overload(node):
+    set_limit(node, account=ACCOUNT, requests_per_second=1)
+    statuses = flood({"read": anonymous_requests(node, "public")["anonymous GET"]})
+    assert 503 in statuses["read"]
+
+    remove_limit(node)
+    findings = json.loads(node.cli("status", "--json", check=False).stdout)["findings"]
+    assert "overloaded" not in [finding["code"] for finding in findings]

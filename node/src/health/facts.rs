@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::cloud::Cloud;
-use super::{Code, Finding, Node, agreement, certificates, unlisted};
+use super::{Code, Finding, Node, agreement, certificates, overload, unlisted};
 use crate::config::settings::Settings;
 use crate::control_plane::binding;
 use crate::local::{self, Request};
@@ -65,6 +65,7 @@ impl Sources {
             ..Facts::default()
         });
         facts.findings.extend(self.reloader.finding().into_iter().chain(self.root_key.finding()));
+        facts.findings.extend(overload::finding(kodiak_proxy::overload::last_refusal(), Instant::now()));
 
         let cloud = self.read_cloud().await.map_err(|error| format!("{error:#}"));
         let has_disks = settings.volume.is_some() || settings.compute.is_some();

@@ -80,6 +80,7 @@ codes! {
     LOCAL_VOLUMES = "local-volumes", Unprotected;
     LOCAL_STATE = "local-state", Unprotected;
     LOCAL_SERVER_DISKS = "local-server-disks", Unprotected;
+    OVERLOADED = "overloaded", Notice;
     SHARED_DISK = "shared-disk", Notice;
     OLDER_RELEASE = "older-release", Notice;
     APPLY_OUTDATED = "apply-outdated", Notice;

@@ -10,6 +10,7 @@ mod finding;
 mod gather;
 pub mod margin;
 mod monitor;
+mod overload;
 mod replicas;
 pub mod stop;
 mod summary;

@@ -48,6 +48,7 @@ pub(crate) fn identify(account: &str, caller: &str, bucket: &str) -> Result<(), 
     CALLER.set(Some(Caller { flow, waited: Duration::ZERO }));
     if previous.waited > MAX_WAIT && previous.flow.has_same_parent(&flow) {
         metrics::counter!("kodiak_requests_shed_total").increment(1);
+        crate::overload::note_refusal();
         return Err(StoreError::Overloaded);
     }
     Ok(())

@@ -204,7 +204,10 @@ impl From<StoreError> for S3Error {
                 tracing::error!(what, "stored data is damaged");
                 S3Error::internal()
             }
-            StoreError::Overloaded => S3Error::slow_down(),
+            StoreError::Overloaded => {
+                crate::overload::note_refusal();
+                S3Error::slow_down()
+            }
             StoreError::Unavailable(_) | StoreError::OldMap => {
                 tracing::warn!(%error, "object store unavailable");
                 S3Error::unavailable()

@@ -147,6 +147,9 @@ impl From<SlowDown> for SwiftError {
 
 impl From<StoreError> for SwiftError {
     fn from(error: StoreError) -> SwiftError {
+        if error == StoreError::Overloaded {
+            crate::overload::note_refusal();
+        }
         let status = match &error {
             StoreError::NoAccount
             | StoreError::AccountDeleted

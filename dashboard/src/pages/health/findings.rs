@@ -41,6 +41,7 @@ const TITLES: &[(&str, Text)] = &[
     ("local-volumes", t("Volumes are not replicated")),
     ("local-state", t("Data depends on one data directory")),
     ("local-server-disks", t("Server disks are not replicated")),
+    ("overloaded", t("A node was overloaded")),
     ("shared-disk", t("Replicas share a disk")),
     ("older-release", t("A node runs an older release")),
     ("recovery-kit", t("A recovery kit is needed")),
