@@ -4,6 +4,8 @@
 //! connection that is woken first waits in a fair queue, and Tokio gets only a short window of work at a time.
 //! A connection holds its place in that window only until its poll returns, and never while it waits for I/O.
 
+#[cfg(test)]
+mod front_tests;
 mod run_queue;
 mod task;
 #[cfg(test)]
