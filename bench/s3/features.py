@@ -24,16 +24,19 @@ BUCKET = "bench"
 SMALL = ["--size", "4KiB", "--concurrency", "64"]
 LARGE = ["--size", "8MiB", "--concurrency", "8"]
 TURN = ["--warmup", "0.1s", "--duration", "0.4s"]
+ONE_CLIENT = "PUT 4 KiB x 1"
 LOADS = {
     "GET 4 KiB": ["--op", "get", "--objects", "2000", *SMALL],
     "PUT 4 KiB": ["--op", "put", *SMALL],
     "GET 8 MiB": ["--op", "get", "--objects", "16", *LARGE],
     "PUT 8 MiB": ["--op", "put", *LARGE],
+    ONE_CLIENT: ["--op", "put", "--size", "4KiB", "--concurrency", "1"],
 }
 # A large PUT is too slow for a turn of fixed length.
 LIMITS = dict.fromkeys(LOADS, TURN) | {"PUT 8 MiB": ["--warmup", "0s", "--count", "24"]}
 ENCRYPTION = """<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>
 <SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"""
+VERSIONING = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 LOGGING = """<BucketLoggingStatus><LoggingEnabled><TargetBucket>logs</TargetBucket><TargetPrefix>bench/</TargetPrefix>
 </LoggingEnabled></BucketLoggingStatus>"""
 
@@ -126,7 +129,7 @@ def report(name: str, rounds: list[dict[str, Figures]], plain: list[dict[str, Fi
         cpu = statistics.median(own.cpu_us for own, _ in pairs)
         rates = summary([own.rate / base.rate for own, base in pairs])
         costs = summary([own.cpu_us / base.cpu_us for own, base in pairs])
-        print(f"{name:12}{load:11}{rate:9.0f}/s{cpu:9.1f} us   rate {rates}   CPU {costs}")
+        print(f"{name:12}{load:14}{rate:9.0f}/s{cpu:9.1f} us   rate {rates}   CPU {costs}")
 
 
 def main() -> None:
@@ -134,9 +137,9 @@ def main() -> None:
     parser.add_argument("programs", type=Path, help="the folder with kodiak and kodiak-bench")
     parser.add_argument("--before", type=Path, help="another kodiak binary to compare with")
     parser.add_argument("--rounds", type=int, default=20)
-    parser.add_argument(
-        "--access", action="store_true", help="only 4 KiB objects, without bucket policy and encryption"
-    )
+    only = parser.add_mutually_exclusive_group()
+    only.add_argument("--access", action="store_true", help="only 4 KiB objects, without bucket policy and encryption")
+    only.add_argument("--versioned", action="store_true", help="only versioned 4 KiB PUTs, from 64 clients and from 1")
     given = parser.parse_args()
     kodiak = given.programs.resolve() / "kodiak"
     plain = Variant("plain", kodiak)
@@ -145,13 +148,18 @@ def main() -> None:
     if not given.access:
         variants.append(Variant("policy", kodiak, "GET 4 KiB", "policy", policy()))
         variants.append(Variant("encrypted", kodiak, "", "encryption", ENCRYPTION))
-    loads = [load for load in LOADS if "4 KiB" in load or not given.access]
+    loads = [load for load in LOADS if load != ONE_CLIENT and ("4 KiB" in load or not given.access)]
+    if given.versioned:
+        variants = [plain, Variant("versioned", kodiak, "", "versioning", VERSIONING)]
+        if given.before:
+            variants.append(Variant("before", given.before.resolve(), "", "versioning", VERSIONING))
+        loads = ["PUT 4 KiB", ONE_CLIENT]
     bench, rounds = given.programs / "kodiak-bench", []
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kodiak-s3-", dir="/var/tmp")))
         nodes = [(variant, stack.enter_context(running(variant, folder))) for variant in variants]
         # These read the plain node's objects, so only the key differs.
-        for caller in CALLERS:
+        for caller in () if given.versioned else CALLERS:
             nodes.append((Variant(caller, kodiak, "GET 4 KiB"), endpoints_of(caller, dict(nodes)[plain], BUCKET)))
         # The first round only creates the objects and fills the caches.
         run_round(bench, dict(nodes), loads)

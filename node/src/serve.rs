@@ -279,6 +279,7 @@ impl Server<'_> {
         };
         let (served, ()) = tokio::join!(object_plane, self.supervisor.run(listeners, stopped));
         self.auditing.stop().await;
+        self.store.stop_deferred_folds().await;
         if let Some(member) = self.member {
             member.end().await;
         }
@@ -322,6 +323,9 @@ impl Server<'_> {
             let obstacle = Box::pin(self.obstacle(bootstrap)).await?;
             crate::first_start::confirm(self.settings)?;
             self.settings.layers.save_environment();
+            if self.settings.cluster.folder.is_none() {
+                self.store.start_deferred_folds().await;
+            }
             serving = proxy.map(|proxy| {
                 tokio::spawn(serve_once_formed(proxy, self.formed.clone(), self.stop.subscribe()))
             });

@@ -210,6 +210,10 @@ impl Store {
     pub(super) async fn write(&self, change: Change, version: Version) -> Result<Version, StoreError> {
         let register = Register::of(self, &change.path, change.policy)?;
         if change.condition == Precondition::None && change.given.is_none() {
+            // Versioning was enabled after this write began, and it would destroy an acknowledged version.
+            if self.folds.contains(&change.path) {
+                return Err(StoreError::Overloaded);
+            }
             return register.write(version, change.inline, change.at).await;
         }
         let decide = |seen: Option<&StoredVersion>| {

@@ -194,6 +194,7 @@ pub struct Store {
     locks: KeyLocks,
     /// Queues this process's changes of a versioned key, so that they do not conflict with each other.
     version_locks: KeyLocks,
+    folds: versions::DeferredFolds,
     names: names::Names,
     records: Records,
     settings: SettingsCache,
@@ -308,6 +309,7 @@ impl Store {
             clock,
             locks: KeyLocks::new(),
             version_locks: KeyLocks::new(),
+            folds: versions::DeferredFolds::default(),
             names: names::Names::default(),
             records: Records::new(),
             settings: SettingsCache::default(),

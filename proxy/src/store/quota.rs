@@ -74,8 +74,20 @@ impl Store {
         Box::pin(self.fits_account(account, container.policy, growth)).await
     }
 
+    /// False if neither the container nor its account has a quota.
+    pub(super) async fn may_have_quota(&self, container: &Directory) -> bool {
+        let (account, _) = container.name.split_once('/').unwrap_or_default();
+        if !self.unlimited.holds(account) {
+            // The check remembers an account that has none.
+            let nothing = Growth { bytes: 0, is_part: false, by_admin: false };
+            let _ = Box::pin(self.fits_account(account, container.policy, nothing)).await;
+        }
+        has_any(container, OF_CONTAINER) || !self.unlimited.holds(account)
+    }
+
     async fn fits_container(&self, container: &Directory, growth: Growth) -> Result<bool, StoreError> {
         let (account, name) = container.name.split_once('/').unwrap_or_default();
+        self.finish_folds(account, name).await;
         let info = self.container(account, name).await?;
         let mut used = info.stats.bytes + self.version_bytes(&info).await?;
         if growth.is_part {

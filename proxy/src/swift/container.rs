@@ -31,6 +31,7 @@ impl SwiftFront {
 
     async fn read_container(&self, call: &Call) -> Answer {
         let format = Format::of(call)?;
+        self.store.finish_folds(call.account(), call.container()).await;
         let info = self.with_versions(self.container_info(call, Want::List).await?).await?;
         if call.query.has("versions") && !call.is_head() {
             let builder = self.container_headers(&info, call.by_owner());

@@ -158,7 +158,12 @@ impl Attempts<'_> {
         let mut key = self.store.read_key(self.path, self.policy, true).await?;
         self.store.clock.observe(key.stamp.unwrap_or_default().ballot.max(key.time()));
         if key.pending {
-            Box::pin(self.store.apply_steps(&key)).await?;
+            let applied = Box::pin(self.store.apply_steps(&key)).await;
+            if applied == Err(StoreError::Full) && key.is_small_put() && self.store.folds.contains(self.path)
+            {
+                return Box::pin(self.store.apply_in_reserve(self.path, self.policy)).await;
+            }
+            applied?;
             key.steps.clear();
         }
         Ok(key)
@@ -247,12 +252,13 @@ impl Attempts<'_> {
         }
         let register = Register::of(self.store, self.path, self.policy)?;
         let journal = next.journal(plan.kind(), key)?;
+        let is_deferred = is_unqueued && self.store.defer_fold(&next).await?;
         next.stamp =
             register.replace_with_retries(key.stamp, journal, self.conflicts, &mut self.retries).await?;
         if next.stamp.is_none() {
             return Ok(false);
         }
-        let mut folded = self.store.fold(&next).await;
+        let mut folded = if is_deferred { Ok(()) } else { self.store.fold(&next).await };
         if is_unqueued {
             folded = self.store.record_late_change(key, &plan).await.and(folded);
         }

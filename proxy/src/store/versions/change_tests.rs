@@ -16,18 +16,18 @@ use crate::store::{NewObject, OpenObject, Peer, Precondition, SharedStore, Stage
 
 const LARGE: usize = 300_000;
 
-fn path() -> ObjectPath {
+pub(super) fn path() -> ObjectPath {
     ObjectPath::new("a", "c", "k")
 }
 
-async fn versioned() -> Fixture {
+pub(super) async fn versioned() -> Fixture {
     let fixture = Fixture::with(|_| {}).await;
     fixture.store.prepare_versions("a", "c", POLICY).await.unwrap();
     fixture.store.update_container("a", "c", vec![(ENABLED.into(), "True".into())]).await.unwrap();
     fixture
 }
 
-async fn stage(store: &SharedStore, path: ObjectPath, len: usize) -> Staged {
+pub(super) async fn stage(store: &SharedStore, path: ObjectPath, len: usize) -> Staged {
     let mut upload = store.upload(path, POLICY, false);
     upload.write(content(1, len)).await.unwrap();
     upload.finish().await.unwrap()
@@ -38,7 +38,7 @@ async fn put_as(store: &SharedStore, mode: Mode, len: usize) -> Option<VersionId
     store.commit_as(mode, staged, NewObject::default(), Precondition::None).await.unwrap().version
 }
 
-async fn put(store: &SharedStore, len: usize) -> VersionId {
+pub(super) async fn put(store: &SharedStore, len: usize) -> VersionId {
     put_as(store, Mode::Keep, len).await.unwrap()
 }
 
@@ -68,7 +68,7 @@ async fn crashed_erase(store: &SharedStore, path: &ObjectPath, id: VersionId) ->
     crash_after_commit(store, path, plan).await
 }
 
-async fn length(object: Result<OpenObject, StoreError>) -> usize {
+pub(super) async fn length(object: Result<OpenObject, StoreError>) -> usize {
     let object = object.unwrap();
     let pieces: Vec<_> = object.read(0..object.record().size).try_collect().await.unwrap();
     assert_eq!(pieces.concat(), content(1, pieces.concat().len()));
@@ -76,7 +76,7 @@ async fn length(object: Result<OpenObject, StoreError>) -> usize {
 }
 
 /// The size of each version and whether it is the latest. Every page size must give the same, in both directions.
-async fn listed(store: &SharedStore) -> Vec<(u64, bool)> {
+pub(super) async fn listed(store: &SharedStore) -> Vec<(u64, bool)> {
     let mut results = Vec::new();
     for (limit, reverse) in [(100, false), (1, false), (2, false), (100, true), (1, true), (3, true)] {
         let (mut query, mut all) = (VersionQuery { limit, reverse, ..VersionQuery::default() }, Vec::new());
@@ -101,11 +101,11 @@ async fn listed(store: &SharedStore) -> Vec<(u64, bool)> {
     results.remove(0)
 }
 
-async fn objects(store: &SharedStore, limit: usize) -> Vec<Entry> {
+pub(super) async fn objects(store: &SharedStore, limit: usize) -> Vec<Entry> {
     store.list_objects("a", "c", ListQuery { limit, ..ListQuery::default() }).await.unwrap().entries
 }
 
-async fn is_pending(store: &SharedStore) -> bool {
+pub(super) async fn is_pending(store: &SharedStore) -> bool {
     store.read_key(&path(), POLICY, false).await.unwrap().pending
 }
 

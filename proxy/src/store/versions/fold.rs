@@ -83,6 +83,16 @@ impl Store {
         Ok(())
     }
 
+    /// [`Store::fold`] for a PUT that was acknowledged while the disk had space. Fails if the journal record stays.
+    pub(super) async fn fold_even_if_full(&self, key: KeyState) -> Result<(), StoreError> {
+        let applied = self.apply_steps(&key).await;
+        let key = match applied {
+            Err(StoreError::Full) => Box::pin(self.apply_in_reserve(&key.path, key.policy)).await?,
+            applied => applied.map(|()| key)?,
+        };
+        self.clear_journal(&key).await
+    }
+
     async fn clear_journal(&self, key: &KeyState) -> Result<(), StoreError> {
         let mut seen = key.stamp;
         for attempt in 0..ATTEMPTS {
@@ -139,7 +149,11 @@ impl Store {
     }
 
     /// Reads a key, and applies its steps with records that a full device accepts.
-    async fn apply_in_reserve(&self, path: &ObjectPath, policy: PolicyIndex) -> Result<KeyState, StoreError> {
+    pub(super) async fn apply_in_reserve(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<KeyState, StoreError> {
         let mut key = self.read_key(path, policy, true).await?;
         self.clock.observe(key.stamp.unwrap_or_default().ballot.max(key.time()));
 

@@ -25,7 +25,7 @@ pub(super) fn restore_entry_time(entry: &mut Entry) {
     }
 }
 
-fn is_pending(entry: &Entry) -> bool {
+pub(super) fn is_pending(entry: &Entry) -> bool {
     matches!(entry, Entry::Row(row) if Pending::of(&row.extra).is_some())
 }
 

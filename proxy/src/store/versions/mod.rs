@@ -12,6 +12,9 @@ mod change;
 #[cfg(test)]
 mod change_tests;
 mod containers;
+mod deferred;
+#[cfg(test)]
+mod deferred_tests;
 mod edit;
 mod expire;
 #[cfg(test)]
@@ -33,6 +36,7 @@ mod write;
 
 use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, Row, VersionId};
 
+pub(super) use deferred::DeferredFolds;
 pub(crate) use edit::{Edited, LISTED_MODIFIED, MODIFIED, WhichVersion};
 pub(crate) use expire::{MAX_RETAINED, Noncurrent, restored_at};
 pub(super) use journal::{KeyState, is_versioned_head};

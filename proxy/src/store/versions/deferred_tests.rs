@@ -1,0 +1,177 @@
+//! PUTs that are acknowledged at their commit. Most tests start no worker, so the fold is held back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kodiak_storage_api::{Entry, ObjectPath, Timestamp};
+
+use super::Mode;
+use super::change_tests::{is_pending, length, listed, objects, path, put, stage, versioned};
+use super::deferred::{DeferredFolds, MAX_BYTES, MAX_KEYS};
+use crate::store::fixture::{Fixture, POLICY};
+use crate::store::{NewObject, Peer, Precondition, SharedStore, StoreError};
+
+/// A store that defers the next PUT. The key has one version, of one byte.
+async fn deferring() -> Fixture {
+    let fixture = versioned().await;
+    fixture.store.recover_folds().await.unwrap();
+    put(&fixture.store, 1).await;
+    assert!(!is_pending(&fixture.store).await, "the bucket is not on the durable list yet");
+    fixture.store.fold_queue().await.unwrap();
+    fixture
+}
+
+async fn ballots(fixture: &Fixture) -> Vec<Timestamp> {
+    fixture.node.contents().await.objects.iter().map(|(_, _, stored, _)| stored.stamp.ballot).collect()
+}
+
+async fn bytes_used(store: &SharedStore) -> u64 {
+    let info = store.container("a", "c").await.unwrap();
+    info.stats.bytes + store.version_bytes(&info).await.unwrap()
+}
+
+/// Stops between the two writes of a fold.
+async fn apply_only(store: &SharedStore) {
+    let key = store.read_key(&path(), POLICY, true).await.unwrap();
+    store.apply_steps(&key).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_journal_record_is_written_before_the_response() {
+    let fixture = deferring().await;
+    let before = ballots(&fixture).await;
+    put(&fixture.store, 4096).await;
+    assert_eq!(ballots(&fixture).await.iter().filter(|ballot| !before.contains(ballot)).count(), 1);
+    assert!(is_pending(&fixture.store).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_see_the_same_before_and_after_the_fold() {
+    let store = deferring().await.store;
+    let older = put(&store, 5).await;
+    let id = put(&store, 7).await;
+    for is_held_back in [true, false] {
+        assert_eq!(is_pending(&store).await, is_held_back);
+        assert_eq!(length(store.open(&path(), POLICY).await).await, 7);
+        assert_eq!(length(store.open_version(&path(), POLICY, id).await).await, 7);
+        assert_eq!(length(store.open_version(&path(), POLICY, older).await).await, 5);
+        assert_eq!(listed(&store).await, [(7, true), (5, false), (1, false)]);
+        let [Entry::Row(row)] = &objects(&store, 10).await[..] else { panic!("one object is current") };
+        assert_eq!((row.version(), row.size()), (Some(id), 7));
+        assert_eq!(bytes_used(&store).await, 13);
+        assert_eq!(store.delete_container("a", "c").await, Err(StoreError::NotEmpty));
+        store.fold_queue().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn expired_and_deleted_versions_do_not_come_back() {
+    let store = deferring().await.store;
+    let older = put(&store, 5).await;
+    put(&store, 6).await;
+    store.expire_noncurrent(&path(), POLICY, older, |_, _| true).await.unwrap();
+    let id = put(&store, 7).await;
+    store.delete_version(&path(), POLICY, id, true).await.unwrap();
+    store.fold_queue().await.unwrap();
+    assert_eq!(listed(&store).await, [(6, true), (1, false)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_of_totals_completes_a_fold_in_progress() {
+    let store = deferring().await.store;
+    put(&store, 7).await;
+    apply_only(&store).await;
+    store.finish_folds("a", "c").await;
+    assert_eq!(bytes_used(&store).await, 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_folds_what_a_crash_has_left() {
+    for is_applied in [false, true] {
+        let mut store = deferring().await.store;
+        put(&store, 7).await;
+        if is_applied {
+            apply_only(&store).await;
+        }
+        Arc::get_mut(&mut store).unwrap().folds = DeferredFolds::default();
+
+        store.start_deferred_folds().await;
+        assert!(!is_pending(&store).await);
+        assert_eq!(bytes_used(&store).await, 8);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_from_before_versioning_cannot_replace_an_acknowledged_version() {
+    let store = deferring().await.store;
+    let staged = stage(&store, path(), 2).await;
+    put(&store, 7).await;
+    let written = store.commit(staged, NewObject::default(), Precondition::None).await;
+    assert_eq!(written, Err(StoreError::Overloaded));
+    assert_eq!(listed(&store).await, [(7, true), (1, false)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_that_fills_after_the_response_does_not_block_the_key() {
+    let Fixture { store, node } = deferring().await;
+    put(&store, 7).await;
+    node.set_full(true).await;
+    store.fold_queue().await.unwrap();
+    assert!(!is_pending(&store).await);
+    assert_eq!(length(store.open(&path(), POLICY).await).await, 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_queue_is_bounded_and_drained_at_shutdown() {
+    let store = deferring().await.store;
+    let paths: Vec<_> = (0..=MAX_KEYS).map(|number| ObjectPath::new("a", "c", &number.to_string())).collect();
+    for (number, path) in paths.iter().enumerate() {
+        let staged = stage(&store, path.clone(), 1).await;
+        store.commit_as(Mode::Keep, staged, NewObject::default(), Precondition::None).await.unwrap();
+        assert_eq!(store.read_key(path, POLICY, false).await.unwrap().pending, number < MAX_KEYS);
+    }
+
+    store.stop_deferred_folds().await;
+    for path in &paths {
+        assert!(!store.read_key(path, POLICY, false).await.unwrap().pending);
+    }
+    assert!(store.saved_fold_buckets().await.unwrap().is_empty());
+    put(&store, 7).await;
+    assert!(!is_pending(&store).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_worker_folds_and_then_forgets_an_idle_bucket() {
+    let store = deferring().await.store;
+    store.start_deferred_folds().await;
+    put(&store, 7).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(!is_pending(&store).await);
+    assert!(store.saved_fold_buckets().await.unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_objects_quotas_and_clusters_fold_before_the_response() {
+    for reason in ["size", "bucket quota", "account quota", "cluster"] {
+        let store = deferring().await.store;
+        let quota = |of: &str| vec![(format!("x-{of}-meta-quota-bytes"), "100".to_owned())];
+        let mut len = 7;
+        match reason {
+            "size" => len = MAX_BYTES as usize + 1,
+            "bucket quota" => {
+                store.update_container("a", "c", quota("container")).await.unwrap();
+            }
+            "account quota" => {
+                store.create_account("a", quota("account")).await.unwrap();
+                store.reload_quotas("a");
+            }
+            _ => {
+                store.clone().record_features(2).await;
+                store.set_peers(vec![Peer::new("other", 2)]);
+                assert_eq!(store.has_journal().await, Ok(true));
+            }
+        }
+        put(&store, len).await;
+        assert!(!is_pending(&store).await, "{reason}");
+    }
+}
