@@ -90,6 +90,7 @@ impl Buffers {
         self.take_with(flow, SMALL).await
     }
 
+    #[cfg(feature = "remote")]
     pub(crate) fn is_exhausted(&self) -> bool {
         self.room.available_permits() == 0
     }

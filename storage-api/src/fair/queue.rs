@@ -43,6 +43,7 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
+    #[cfg(feature = "remote")]
     pub(super) fn len(&self) -> usize {
         self.len
     }

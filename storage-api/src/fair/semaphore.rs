@@ -40,6 +40,7 @@ impl FairSemaphore {
 
     /// Whether a flow may join a queue of this capacity. Its waiters must be fewer than an eighth of the free places,
     /// so the flow with the most is refused first.
+    #[cfg(feature = "remote")]
     pub(crate) fn has_place_for(&self, flow: Flow, capacity: usize) -> bool {
         let state = self.0.lock();
         8 * state.waiters.len_of(flow) + state.waiters.len() < capacity
