@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import subprocess
+import tomllib
 
 import kubernetes_validate
 import pytest
@@ -141,6 +142,7 @@ def test_bad_values_are_refused(value):
         ("monitoring.alerts=true", "/monitoring/serviceMonitor"),
         ("settings.proxy.listen=:80", "/settings/proxy/listen"),
         ("settings.proxy.issuer.pods.jwks=file", "jwks"),
+        ("settings.proxy.rate_limit.app.burst=5", "burst"),
         ("settings.log.level=verbose", "/settings/log/level"),
         ("settings.admin_key.overlap=1d", "/settings/admin_key"),
         ("store.bukets.a=b", "bukets"),
@@ -155,6 +157,7 @@ def test_values_that_cannot_work_together_are_refused(values, reason):
     [
         ("settings.log.level=debug", False),
         ("settings.proxy.remote.far.region=eu", False),
+        ("settings.proxy.rate_limit.app.requests_per_second=5", False),
         ("settings.proxy.s3.region=eu", True),
         ("store.buckets.b.versioning=true", True),
     ],
@@ -162,6 +165,21 @@ def test_values_that_cannot_work_together_are_refused(values, reason):
 def test_only_what_cannot_reload_restarts_the_pods(value, restarts):
     store = "store.buckets.a.versioning=true"
     assert (only("StatefulSet", store) != only("StatefulSet", store, value)) == restarts
+
+
+def test_rate_limits_reach_the_settings_file():
+    limits = {
+        "app": {"account": "AUTH_app", "requests_per_second": 500},
+        "backup": {"access_key": "ops:backup", "bytes_per_second": "50MiB"},
+    }
+    values = [
+        f"settings.proxy.rate_limit.{name}.{key}={value}"
+        for name, limit in limits.items()
+        for key, value in limit.items()
+    ]
+
+    [files] = [it["data"] for it in render(*values) if "50-values.toml" in it.get("data", {})]
+    assert tomllib.loads(files["50-values.toml"])["proxy"]["rate_limit"] == limits
 
 
 def test_extra_values_add_to_the_charts_own():
