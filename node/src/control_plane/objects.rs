@@ -69,6 +69,7 @@ impl Inside {
     }
 
     async fn read(&self, name: &str, range: Range<u64>, nearest: bool) -> Result<Bytes> {
+        kodiak_storage_api::fair::note_contention();
         let (store, path, policy) = (self.store.clone(), self.path(name), self.policy().await?);
         // In a task, because callers that read ahead stop polling while their client is slow.
         let mut read = tokio::task::JoinSet::new();

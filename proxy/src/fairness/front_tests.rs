@@ -56,7 +56,7 @@ impl Server {
         Arc::new(Server {
             s3: S3Front::new(store.clone(), users.clone(), Default::default()),
             swift: SwiftFront::new(store, users, Default::default()),
-            scheduler: Scheduler::new(),
+            scheduler: Scheduler::with(|| true),
             begun: AtomicUsize::new(0),
         })
     }

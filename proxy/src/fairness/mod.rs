@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kodiak_storage_api::fair::Flow;
+use kodiak_storage_api::fair::{Flow, is_contended, note_contention};
 
 use crate::store::StoreError;
 use run_queue::RunQueue;
@@ -39,6 +39,8 @@ struct Caller {
 thread_local! {
     /// Set while a connection is polled.
     static CALLER: Cell<Option<Caller>> = const { Cell::new(None) };
+    /// The flow of the last request that this thread has authenticated.
+    static LAST_FLOW: Cell<Option<Flow>> = const { Cell::new(None) };
 }
 
 /// Charges the current connection's work to an authenticated caller from now on.
@@ -48,6 +50,9 @@ pub(crate) fn identify(account: &str, caller: &str, bucket: &str) -> Result<(), 
     let Some(previous) = CALLER.get() else { return Ok(()) };
     let flow = Flow::new(account, caller, bucket);
     CALLER.set(Some(Caller { flow, waited: Duration::ZERO }));
+    if LAST_FLOW.replace(Some(flow)) != Some(flow) {
+        note_contention();
+    }
     if previous.waited > MAX_WAIT && previous.flow.has_same_parent(&flow) {
         metrics::counter!("kodiak_requests_shed_total").increment(1);
         crate::overload::note_refusal();
@@ -70,8 +75,12 @@ pub(crate) struct Scheduler {
 impl Scheduler {
     /// Must be called within the runtime that will run the connections.
     pub(crate) fn new() -> Scheduler {
+        Scheduler::with(is_contended)
+    }
+
+    fn with(has_several_callers: fn() -> bool) -> Scheduler {
         let threads = tokio::runtime::Handle::current().metrics().num_workers();
-        let new_queue = |_| Arc::new(RunQueue::new(threads.min(THREADS_PER_QUEUE)));
+        let new_queue = |_| Arc::new(RunQueue::new(threads.min(THREADS_PER_QUEUE), has_several_callers));
         let queues = (0..threads.div_ceil(THREADS_PER_QUEUE)).map(new_queue).collect();
         Scheduler { queues, connections: AtomicUsize::new(0) }
     }

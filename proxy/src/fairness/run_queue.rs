@@ -12,9 +12,12 @@ use super::task::Task;
 
 /// The work that Tokio gets at a time, in microseconds for each thread.
 const WINDOW: u32 = 400;
+/// A lone caller gets this many times more, so that its writes share more syncs and messages.
+const LONE_CALLER_FACTOR: u32 = 16;
 
 pub(super) struct RunQueue {
     window: u32,
+    has_several_callers: fn() -> bool,
     state: Mutex<State>,
 }
 
@@ -28,13 +31,13 @@ struct State {
 }
 
 /// A task's part of the window. Each thread needs a second task to stay busy, however long the first takes.
-fn weight(cost: u32) -> u32 {
-    cost.clamp(10, WINDOW / 2)
+fn weight(cost: u32, is_contended: bool) -> u32 {
+    if is_contended { cost.clamp(10, WINDOW / 2) } else { (cost / LONE_CALLER_FACTOR).clamp(3, WINDOW / 2) }
 }
 
 impl RunQueue {
-    pub(super) fn new(threads: usize) -> RunQueue {
-        RunQueue { window: WINDOW * threads as u32, state: Mutex::default() }
+    pub(super) fn new(threads: usize, has_several_callers: fn() -> bool) -> RunQueue {
+        RunQueue { window: WINDOW * threads as u32, has_several_callers, state: Mutex::default() }
     }
 
     /// Whether any task waits for the window.
@@ -44,6 +47,7 @@ impl RunQueue {
 
     /// Schedules a task whose last poll has taken `cost` microseconds.
     pub(super) fn submit(&self, task: &Arc<Task>, flow: Flow, cost: u32) {
+        let weight = weight(cost, (self.has_several_callers)());
         let mut state = self.state.lock();
         let windows = if state.waiting.is_empty() {
             // A short burst avoids the cost of queueing.
@@ -59,10 +63,10 @@ impl RunQueue {
             return;
         }
 
-        state.load += weight(cost);
+        state.load += weight;
         drop(state);
-        if !task.admit(weight(cost), None) {
-            self.release(weight(cost));
+        if !task.admit(weight, None) {
+            self.release(weight);
         }
     }
 
@@ -94,9 +98,10 @@ impl RunQueue {
                 return;
             }
             let Some(((task, since), cost)) = state.waiting.pop() else { return };
-            state.load += weight(cost);
+            let weight = weight(cost, (self.has_several_callers)());
+            state.load += weight;
             drop(state);
-            freed = if task.admit(weight(cost), Some(since)) { 0 } else { weight(cost) };
+            freed = if task.admit(weight, Some(since)) { 0 } else { weight };
         }
     }
 

@@ -48,7 +48,7 @@ struct Server {
 
 impl Server {
     fn new() -> Server {
-        Server { scheduler: Arc::new(Scheduler::new()), connections: JoinSet::new() }
+        Server { scheduler: Arc::new(Scheduler::with(|| true)), connections: JoinSet::new() }
     }
 
     fn connect(&mut self, connection: impl Future<Output = ()> + Send + 'static) -> tokio::task::AbortHandle {
@@ -109,6 +109,21 @@ async fn only_the_caller_with_a_long_wait_is_refused() {
     }
     assert!(flood.refused.load(Ordering::Relaxed) > 0);
     assert!(quiet.served() > 0 && quiet.refused.load(Ordering::Relaxed) == 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lone_caller_gets_a_wider_window_that_is_still_bounded() {
+    let mut passed = Vec::new();
+    for scheduler in [Scheduler::with(|| true), Scheduler::with(|| false)] {
+        let mut server = Server { scheduler: Arc::new(scheduler), connections: JoinSet::new() };
+        let flood = server.load("flood", 2000);
+        flood.wait_for_more(4000).await;
+
+        let before = flood.served();
+        server.load("quiet", 1).wait_for_more(10).await;
+        passed.push(flood.served() - before);
+    }
+    assert!(passed[1] > 2 * passed[0] && passed[1] < 4000, "{passed:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 3)]

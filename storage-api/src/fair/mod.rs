@@ -1,5 +1,6 @@
 //! Fair queueing between callers, for the CPU, the devices' writers and memory. See `docs/design/fairness.md`.
 
+mod contention;
 mod queue;
 mod semaphore;
 #[cfg(test)]
@@ -7,6 +8,7 @@ mod tests;
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
+pub use contention::{is_contended, note_contention};
 pub use queue::FairQueue;
 pub use semaphore::{FairPermit, FairSemaphore};
 

@@ -383,7 +383,7 @@ impl Writer {
         if !self.group.items.is_empty() {
             let begun = Instant::now();
             match self.group.write(&mut self.tail) {
-                Ok(sync) => self.sync_time.record(sync),
+                Ok(sync) => self.sync_time.record(sync, self.group.bytes()),
                 Err(error) => {
                     // Answering versions that are stored already may lock the same shards.
                     drop(guards);

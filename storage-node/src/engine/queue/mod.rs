@@ -11,6 +11,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::engine::device::stopped;
 use crate::engine::group::Request;
+pub use order::BULK_BYTES;
 use order::{Order, Queued};
 
 /// With this many waiting requests, those of busy flows are refused.

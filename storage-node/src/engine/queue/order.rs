@@ -9,7 +9,7 @@ use std::mem::discriminant;
 use std::time::{Duration, Instant};
 
 use kodiak_storage_api::ObjectPath;
-use kodiak_storage_api::fair::{FairQueue, Flow};
+use kodiak_storage_api::fair::{FairQueue, Flow, note_contention};
 
 use crate::engine::group::{Name, Request};
 
@@ -20,7 +20,7 @@ const ENTRY_COST: usize = 1 << 10;
 /// The cost of one group of moves.
 const MOVES_COST: u32 = 2 << 20;
 /// A bucket's requests with more data than this wait apart from its small records.
-const BULK_BYTES: usize = 64 << 10;
+pub const BULK_BYTES: usize = 64 << 10;
 /// How long a device counts as contended after a write of another bucket.
 const CONTENTION: Duration = Duration::from_secs(1);
 
@@ -115,7 +115,8 @@ impl Order {
             _ => {}
         }
 
-        let (number, mut predecessors) = (self.next_number, 0);
+        let number = self.next_number;
+        let mut predecessors = 0;
         self.next_number += 1;
         queued.names.retain(|name| match self.names.entry(*name) {
             Entry::Vacant(entry) => {
@@ -172,6 +173,7 @@ impl Order {
     fn note_writer(&mut self, flow: Flow) {
         if self.last_writer.replace(flow).is_some_and(|last| !last.has_same_parent(&flow)) {
             self.contended_at = Some(Instant::now());
+            note_contention();
         }
     }
 

@@ -6,11 +6,10 @@
 use std::time::Duration;
 
 use crate::engine::group::{Group, Request};
+use crate::engine::queue::BULK_BYTES;
 
-/// A group closes when it has this many bytes: about what a disk takes in one sync's time.
-const GROUP_BYTES: u64 = 8 << 20;
 /// The limits on a contended device, for each [`SYNC_UNIT`] that its syncs take.
-const BYTES_PER_UNIT: u64 = 2 << 20;
+const BYTES_PER_UNIT: u64 = 1 << 20;
 const ITEMS_PER_UNIT: usize = 64;
 const SYNC_UNIT: Duration = Duration::from_millis(1);
 /// The units of a device that is not contended.
@@ -21,8 +20,10 @@ const MAX_UNITS: u32 = 8;
 pub struct SyncTime(Option<Duration>);
 
 impl SyncTime {
-    pub fn record(&mut self, took: Duration) {
-        self.0 = Some(self.0.map_or(took, |before| took.min(before + before / 16)));
+    pub fn record(&mut self, took: Duration, bytes: u64) {
+        // A large group's sync is slow on any disk. Trusting it would make the next groups larger and slower still.
+        let inertia = if bytes > BULK_BYTES as u64 { 256 } else { 16 };
+        self.0 = Some(self.0.map_or(took, |before| took.min(before + before / inertia)));
     }
 
     pub fn limits(&self, is_contended: bool) -> GroupLimits {
@@ -42,12 +43,18 @@ pub struct GroupLimits {
 
 impl GroupLimits {
     pub fn is_full(&self, group: &Group) -> bool {
-        group.bytes() >= self.bytes.min(GROUP_BYTES) || group.items.len() >= self.items
+        group.bytes() >= self.bytes || group.items.len() >= self.items
     }
 
     /// Whether a request is too large to share a group with earlier ones.
     pub fn excludes(&self, group: &Group, request: &Request) -> bool {
-        !group.items.is_empty() && request.data_len() as u64 > self.bytes
+        !group.items.is_empty() && self.is_too_large(request.data_len() as u64, group.bytes())
+    }
+
+    fn is_too_large(&self, request: u64, group: u64) -> bool {
+        // Where a sync is quicker than a block's write, small records get their own.
+        let delays_small_records = request > BULK_BYTES as u64 && group <= BULK_BYTES as u64;
+        request > self.bytes || delays_small_records && self.bytes <= 2 * BYTES_PER_UNIT
     }
 }
 
@@ -59,14 +66,27 @@ mod tests {
     fn only_a_contended_device_with_fast_syncs_has_small_groups() {
         let mut time = SyncTime::default();
         let large = time.limits(false);
-        time.record(Duration::from_micros(300));
-        time.record(Duration::from_millis(50));
-        assert_eq!(time.limits(true), GroupLimits { bytes: 2 << 20, items: 64 });
+        time.record(Duration::from_micros(300), 4096);
+        time.record(Duration::from_millis(50), 4096);
+        assert_eq!(time.limits(true), GroupLimits { bytes: 1 << 20, items: 64 });
         assert_eq!(time.limits(false), large);
 
         for _ in 0..100 {
-            time.record(Duration::from_millis(10));
+            time.record(Duration::from_millis(10), 4096);
         }
         assert_eq!(time.limits(true), large);
+    }
+
+    #[test]
+    fn small_records_do_not_wait_for_a_block_on_a_saturated_ssd() {
+        let mut time = SyncTime::default();
+        time.record(Duration::from_micros(300), 4096);
+        for _ in 0..100 {
+            time.record(Duration::from_millis(20), 1 << 20);
+        }
+        assert!(time.limits(true).is_too_large(1 << 20, 4096));
+        assert!(!time.limits(true).is_too_large(4096, 4096));
+        assert!(!time.limits(true).is_too_large(128 << 10, 128 << 10));
+        assert!(!time.limits(false).is_too_large(4 << 20, 4096));
     }
 }
