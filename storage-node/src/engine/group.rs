@@ -274,7 +274,7 @@ impl Group {
                 Piece::Head(range) => &self.arena[range.clone()],
                 Piece::Frame(bytes) | Piece::Pages(bytes) => bytes,
             };
-            if matches!(piece, Piece::Pages(_)) {
+            if matches!(piece, Piece::Pages(_)) && (self.moves || !tail.admit_to_cache(at, bytes.len())) {
                 volume.file.write_at(&mut slices, begin)?;
                 slices.clear();
                 volume.file.write_pages_at(bytes, at)?;

@@ -26,6 +26,7 @@ mod tables;
 pub(crate) mod volume;
 pub(crate) mod watched;
 pub(crate) mod work;
+mod write_cache;
 pub(crate) mod writer;
 
 /// What the operator should do about a device that has failed with this error. It is text, as RocksDB reports it.

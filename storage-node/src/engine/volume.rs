@@ -16,13 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kodiak_storage_api::NodeError;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use rand::RngCore;
 
 use crate::engine::disk::{Disk, DiskFile};
 use crate::engine::fault::{self, Fault};
 use crate::engine::needle::{ALIGN, Location, Salt};
 use crate::engine::reserve::{Claim, Reserve};
+use crate::engine::write_cache::WriteCache;
 
 /// Offset of a volume's first needle.
 pub const FIRST_NEEDLE: u64 = 64;
@@ -69,6 +70,7 @@ pub struct VolumeSet {
     next: AtomicU32,
     /// Volumes that were set aside though there was something in them.
     pub lost: u64,
+    write_cache: Mutex<WriteCache>,
 }
 
 impl VolumeSet {
@@ -94,7 +96,14 @@ impl VolumeSet {
             }
         }
         let next = open.last_key_value().map_or(1, |(last, _)| last + 1).max(first);
-        Ok(VolumeSet { disk, folder: folder.to_owned(), open: RwLock::new(open), next: next.into(), lost })
+        Ok(VolumeSet {
+            disk,
+            folder: folder.to_owned(),
+            open: RwLock::new(open),
+            next: next.into(),
+            lost,
+            write_cache: Mutex::default(),
+        })
     }
 
     /// A volume by number.
@@ -118,6 +127,11 @@ impl VolumeSet {
     pub fn of(&self, location: &Location) -> Result<Arc<Volume>, NodeError> {
         let missing = || NodeError::Corrupt(format!("log segment {:08x} is missing", location.volume));
         self.get(location.volume).ok_or_else(missing)
+    }
+
+    /// See [`WriteCache::record_read`].
+    pub fn record_read(&self, block: &Location, len: usize) {
+        self.write_cache.lock().record_read((block.volume, block.data_offset()), len);
     }
 
     /// Begins a new volume after all others. Its header is on stable storage.
@@ -388,6 +402,12 @@ impl Tail {
             Err(error) if fault::response(&error) == NodeError::Full => Ok(()),
             written => written,
         }
+    }
+
+    /// Whether new data at this offset of the open segment goes through the page cache.
+    pub fn admit_to_cache(&self, offset: u64, len: usize) -> bool {
+        let (segment, _) = self.position();
+        self.set.write_cache.lock().admit((segment, offset), len)
     }
 
     /// Moves past what was written.

@@ -1,6 +1,6 @@
 //! Reads verified ranges of blocks.
 //!
-//! Blocks are written with direct I/O, so a first read finds nothing in the page cache. Filling the cache costs more
+//! If a block was written with direct I/O, its first read finds nothing in the page cache. Filling the cache costs more
 //! CPU time than the rest of the request, and most large objects are read once. A large range is therefore read with
 //! direct I/O the first time, and through the cache from the second time on. The cache itself remembers the first
 //! read: one marker page of the range is loaded into it.
@@ -112,6 +112,7 @@ impl BlockRead {
             return Ok(None);
         }
         head.verify(first, &data).map_err(damaged)?;
+        device.shared.applier.volumes.record_read(location, len);
         Ok(Some(data.freeze().slice(start - skipped..end - skipped)))
     }
 }

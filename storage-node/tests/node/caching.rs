@@ -117,6 +117,24 @@ async fn a_block_enters_the_page_cache_only_when_it_is_read_again() {
 }
 
 #[tokio::test]
+async fn a_block_is_cached_when_written_if_the_previous_one_was_read() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let stored = Stored::new(folder.path()).await;
+    stored.read(0, LENGTH).await.unwrap();
+    stored.evict();
+
+    let mut buffer = Buffers::default().take().await.unwrap();
+    assert!(buffer.push(&stored.data).is_empty());
+    let owner = ObjectPath::new("a", "c", "big");
+    let write = BlockWrite { key: block(1), owner, digest: [0; 32], data: vec![buffer.freeze()] };
+    stored.rig.node.write_block(DEVICE, write).await.unwrap();
+
+    assert_ne!(stored.is_cached(u64::from(LENGTH) * 3 / 2), Some(false));
+    stored.evict();
+    assert!(stored.rig.node.read_block(DEVICE, block(1), 0..LENGTH).await.unwrap() == stored.data);
+}
+
+#[tokio::test]
 async fn a_cached_record_follows_every_change() {
     let folder = tempfile::tempdir().unwrap();
     let rig = Rig::open(settings(folder.path(), 1));
