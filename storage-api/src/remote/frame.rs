@@ -176,6 +176,26 @@ where
     Received::split(pieces)
 }
 
+/// Like [`collect`], but in one piece. Each frame is copied while it is in the CPU cache, and its memory is free for
+/// the next read.
+pub(super) async fn collect_joined<B>(mut body: B, limit: usize) -> Result<Received, FrameError>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: std::fmt::Display,
+{
+    let announced = body.size_hint().lower().min(limit as u64);
+    let mut joined = Vec::with_capacity(announced as usize);
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| FrameError::Unreadable(error.to_string()))?;
+        let Ok(data) = frame.into_data() else { continue };
+        if joined.len() + data.len() > limit {
+            return Err(FrameError::Long(limit));
+        }
+        joined.extend_from_slice(&data);
+    }
+    Received::split(vec![Bytes::from(joined)])
+}
+
 /// Gathers a message and a block that follows it, in memory from which a device takes it without another copy.
 pub async fn collect_block<B>(mut body: B, buffers: &Buffers) -> Result<Received, FrameError>
 where
@@ -374,6 +394,18 @@ mod tests {
 
         held.truncate(held.len() - 2);
         assert_eq!(Received::joined(quiet.await.unwrap().payload), "data");
+    }
+
+    #[tokio::test]
+    async fn a_response_is_joined_up_to_its_limit() {
+        let body = || {
+            let payload = vec![Bytes::from_static(b"abc"), Bytes::from_static(b"def")];
+            Chunks::from(Frame::new(&7u8, payload, Versions::CURRENT.newest).expect("a frame"))
+        };
+        let received = collect_joined(body(), 12).await.expect("a response");
+        assert_eq!(received.read::<u8>(Versions::CURRENT), Ok(7));
+        assert_eq!(received.payload, [Bytes::from_static(b"abcdef")]);
+        assert_eq!(collect_joined(body(), 11).await.expect_err("too long"), FrameError::Long(11));
     }
 
     proptest! {

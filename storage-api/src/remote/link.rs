@@ -19,10 +19,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::breaker::Breaker;
+use super::frame::collect_joined;
 use super::messages::Messages;
 use super::{
-    BULK_PATH, Carries, Chunks, Frame, MAX_ANSWER, Party, Received, Socket, collect, host_name, identify,
-    socket, with_alpn,
+    BULK_PATH, Carries, Chunks, Frame, MAX_ANSWER, Party, Received, Socket, host_name, identify, socket,
+    with_alpn,
 };
 use crate::connect_with_fallback;
 
@@ -32,6 +33,9 @@ const MAX_IDLE: usize = 16;
 const IDLE: Duration = Duration::from_secs(20);
 /// The longest wait for a block connection, in connect deadlines.
 const BLOCK_CONNECT_DEADLINES: u32 = 5;
+
+/// The largest read of a response. It stays in the CPU cache until it is copied.
+const READ_BUFFER: usize = 128 << 10;
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -239,7 +243,10 @@ impl Link {
 
     async fn open_blocks(&self) -> Result<Blocks, String> {
         let (stream, version) = self.connect(Carries::Blocks).await?;
-        let connected = http1::handshake(TokioIo::new(stream)).await;
+        let mut builder = http1::Builder::new();
+        builder.max_buf_size(READ_BUFFER);
+        builder.max_buf_size(crate::budget::tune("TUNE_RECV_KIB", 128) << 10); // TUNE
+        let connected = builder.handshake(TokioIo::new(stream)).await;
         let (sender, connection) = connected.map_err(|error| explained(&error))?;
         let peer = self.peer.clone();
         tokio::spawn(async move {
@@ -289,7 +296,7 @@ impl Link {
         };
         let status = response.status();
         if status == StatusCode::OK {
-            let answer = collect(response.into_body(), MAX_ANSWER).await;
+            let answer = collect_joined(response.into_body(), MAX_ANSWER).await;
             let answer = answer.map_err(|error| broken(&error))?;
             self.keep(connection).await;
             return Ok(answer);
