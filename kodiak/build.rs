@@ -19,4 +19,10 @@ fn main() {
         git(&["rev-parse", "--verify", "--short=10", "HEAD"])
     });
     println!("cargo::rustc-env=KODIAK_BUILD_COMMIT={}", commit.as_deref().unwrap_or("unknown commit"));
+
+    // For scripts/standalone. The same flag in RUSTFLAGS would recompile every dependency.
+    println!("cargo::rerun-if-env-changed=KODIAK_PACK_RELOCATIONS");
+    if std::env::var_os("KODIAK_PACK_RELOCATIONS").is_some() {
+        println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
+    }
 }
