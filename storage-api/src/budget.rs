@@ -34,4 +34,3 @@ pub fn grown(base: usize) -> usize {
 pub fn for_transfers(base: usize) -> usize {
     grown(scaled(base))
 }
-#[rustfmt::skip] #[doc(hidden)] pub fn tune(name: &str, default: usize) -> usize { std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default) } // TUNE

@@ -75,8 +75,6 @@ impl DownloadMemory {
                     break;
                 }
                 let size = if grant.is_some() { granted_size } else { SMALL_PIECE };
-                let tuned = (kodiak_storage_api::budget::tune("TUNE_PIECE_KIB", 1024) << 10) as u64; // TUNE
-                let size = if size == READ_PIECE { tuned } else { size }; // TUNE
                 let Some(piece) = pieces.cut(size) else { break };
                 rate.count(piece.range.len());
                 reads.push_back(unattended(read(piece).map_ok(|bytes| guarded(bytes, grant))));
@@ -92,10 +90,8 @@ impl DownloadMemory {
 
     /// How many pieces a download may have in flight.
     fn depth(&self, pieces: &Pieces) -> usize {
-        let tuned = kodiak_storage_api::budget::tune("TUNE_AHEAD", 0); // TUNE
         match self.total - self.bytes.available_permits() {
             _ if pieces.prefers_blocks => 2,
-            _ if tuned > 0 => tuned, // TUNE
             used if used < self.total / 12 => FAR_AHEAD,
             _ => READ_AHEAD,
         }

@@ -245,7 +245,6 @@ impl Link {
         let (stream, version) = self.connect(Carries::Blocks).await?;
         let mut builder = http1::Builder::new();
         builder.max_buf_size(READ_BUFFER);
-        builder.max_buf_size(crate::budget::tune("TUNE_RECV_KIB", 128) << 10); // TUNE
         let connected = builder.handshake(TokioIo::new(stream)).await;
         let (sender, connection) = connected.map_err(|error| explained(&error))?;
         let peer = self.peer.clone();

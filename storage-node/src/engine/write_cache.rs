@@ -52,7 +52,6 @@ impl WriteCache {
         }
 
         let is_cached = self.credit >= len;
-        let is_cached = [false, true, is_cached][budget::tune("TUNE_CACHE", 2)]; // TUNE
         self.credit = self.credit.saturating_sub(len);
         is_cached
     }
