@@ -161,7 +161,7 @@ impl Attempts<'_> {
             let applied = Box::pin(self.store.apply_steps(&key)).await;
             if applied == Err(StoreError::Full) && key.is_small_put() && self.store.folds.contains(self.path)
             {
-                return Box::pin(self.store.apply_in_reserve(self.path, self.policy)).await;
+                return Box::pin(self.store.apply_queued_in_reserve(&key)).await;
             }
             applied?;
             key.steps.clear();

@@ -37,6 +37,8 @@ const PAGE: usize = 1000;
 /// Lets one client's folds share their syncs. Otherwise each commit would wait behind the previous fold.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Each attempt at recovery scans whole listings.
+const MAX_RECOVERY_DELAY: Duration = Duration::from_secs(3600);
 /// How long a bucket stays on the list after its last small PUT.
 const IDLE: Duration = Duration::from_secs(10);
 /// How long recovery may delay a start, and the queue a shutdown.
@@ -52,6 +54,8 @@ pub(in crate::store) struct DeferredFolds {
 #[derive(Default)]
 struct State {
     is_enabled: bool,
+    /// While a queued fold fails, PUTs fold before the response, so that their clients get the error.
+    is_failing: bool,
     keys: BTreeMap<ObjectPath, PolicyIndex>,
     /// By container path.
     buckets: BTreeMap<String, Bucket>,
@@ -73,7 +77,7 @@ impl DeferredFolds {
     /// Returns whether the key was queued.
     fn push(&self, path: &ObjectPath, policy: PolicyIndex) -> bool {
         let mut state = self.state.write();
-        if !state.is_enabled || state.keys.len() >= MAX_KEYS {
+        if !state.is_enabled || state.is_failing || state.keys.len() >= MAX_KEYS {
             return false;
         }
         self.has_work.notify_one();
@@ -103,7 +107,7 @@ impl DeferredFolds {
     /// Drops idle buckets, and returns the list if it must be saved.
     fn changed_buckets(&self) -> Option<Vec<String>> {
         let mut state = self.state.write();
-        let State { is_enabled, keys, buckets, needs_save } = &mut *state;
+        let State { is_enabled, keys, buckets, needs_save, .. } = &mut *state;
         let before = buckets.len();
         buckets.retain(|name, bucket| {
             let is_active = *is_enabled && bucket.last_put.elapsed() < IDLE;
@@ -132,11 +136,16 @@ impl Store {
         let (recovering, recovered) = oneshot::channel::<()>();
         let store = self.clone();
         let worker = tokio::spawn(async move {
-            if let Err(error) = store.recover_folds().await {
-                tracing::info!(%error, "failed to recover journal records; versioned PUTs are slower until a restart");
-                return;
-            }
+            let mut result = store.recover_folds().await;
             drop(recovering);
+
+            let mut delay = RETRY_DELAY;
+            while let Err(error) = result {
+                tracing::info!(%error, "failed to recover journal records; will retry");
+                sleep(delay).await;
+                delay = MAX_RECOVERY_DELAY.min(delay * 2);
+                result = store.recover_folds().await;
+            }
             store.run_folds().await;
         });
         *self.folds.worker.lock() = Some(worker);
@@ -185,6 +194,15 @@ impl Store {
         Ok(self.folds.push(&next.path, next.policy))
     }
 
+    /// Also closes the queue. Other disks may still accept journal records, whose folds would use up this reserve.
+    pub(super) async fn apply_queued_in_reserve(&self, key: &KeyState) -> Result<KeyState, StoreError> {
+        let was_enabled = std::mem::take(&mut self.folds.state.write().is_enabled);
+        if was_enabled {
+            tracing::info!("a disk is full; small versioned PUTs are slower until a restart");
+        }
+        self.apply_in_reserve(&key.path, key.policy).await
+    }
+
     async fn run_folds(&self) {
         loop {
             let _ = timeout(IDLE, self.folds.has_work.notified()).await;
@@ -199,6 +217,10 @@ impl Store {
     pub(super) async fn fold_queue(&self) -> Result<(), StoreError> {
         let keys = self.folds.queued(|_| true);
         let folded = self.fold_keys(keys).await;
+        let was_failing = std::mem::replace(&mut self.folds.state.write().is_failing, folded.is_err());
+        if !was_failing && let Err(error) = &folded {
+            tracing::warn!(%error, "failed to complete a versioned PUT; will retry. Run `kodiak status`");
+        }
         self.save_fold_buckets().await.and(folded)
     }
 
@@ -249,16 +271,19 @@ impl Store {
         })
     }
 
-    /// Folds what an earlier process had queued, and then enables the queue.
+    /// Folds what an earlier process had queued, and then enables the queue. One failure does not stop the scan.
     pub(super) async fn recover_folds(&self) -> Result<(), StoreError> {
         let names = self.saved_fold_buckets().await?;
+        let mut result = Ok(());
         for name in &names {
             let (account, container) = name.split_once('/').unwrap_or_default();
             match self.fold_bucket(account, container).await {
                 Ok(()) | Err(StoreError::NoContainer) => {}
-                Err(error) => return Err(error),
+                Err(error) => result = Err(error),
             }
         }
+        result?;
+
         let mut state = self.folds.state.write();
         state.needs_save = !names.is_empty();
         state.is_enabled = true;
@@ -268,6 +293,7 @@ impl Store {
     async fn fold_bucket(&self, account: &str, container: &str) -> Result<(), StoreError> {
         let policy = self.container_record(account, container).await?.policy;
         let mut query = ListQuery { limit: PAGE, ..ListQuery::default() };
+        let mut result = Ok(());
         loop {
             let page = self.list_stored(account, container, query.clone()).await?;
             let keys: Vec<_> = page
@@ -276,11 +302,11 @@ impl Store {
                 .filter(|entry| is_pending(entry))
                 .map(|entry| (ObjectPath::new(account, container, entry.name()), policy))
                 .collect();
-            self.fold_keys(keys).await?;
+            result = self.fold_keys(keys).await.and(result);
 
             query.marker = page.entries.last().map(|entry| entry.name().to_owned());
             if !page.truncated || query.marker.is_none() {
-                return Ok(());
+                return result;
             }
         }
     }

@@ -122,6 +122,91 @@ async fn a_disk_that_fills_after_the_response_does_not_block_the_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_fold_in_the_reserve_closes_the_queue() {
+    let Fixture { store, node } = deferring().await;
+    put(&store, 7).await;
+    node.set_full(true).await;
+    store.finish_folds("a", "c").await;
+
+    // As if the next journal record went to another disk.
+    node.set_full(false).await;
+    put(&store, 8).await;
+    assert!(!is_pending(&store).await);
+}
+
+/// Makes the key's journal record unreadable until the node is healed.
+async fn damage_journal(fixture: &Fixture) {
+    for index in 0..ballots(fixture).await.len() {
+        fixture.node.rot(|count| index % count).await;
+        if fixture.store.read_key(&path(), POLICY, true).await.is_err() {
+            return;
+        }
+        fixture.node.heal().await;
+    }
+    panic!("the journal record is still readable");
+}
+
+/// Writes a version of another key, and returns whether its fold was left to the queue.
+async fn is_deferred(store: &SharedStore, object: NewObject) -> bool {
+    let path = ObjectPath::new("a", "c", "other");
+    let staged = stage(store, path.clone(), 1).await;
+    store.commit_as(Mode::Keep, staged, object, Precondition::None).await.unwrap();
+    store.read_key(&path, POLICY, false).await.unwrap().pending
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_queued_while_a_fold_fails() {
+    let fixture = deferring().await;
+    put(&fixture.store, 7).await;
+    damage_journal(&fixture).await;
+    fixture.store.fold_queue().await.unwrap_err();
+    assert!(!is_deferred(&fixture.store, NewObject::default()).await);
+
+    fixture.node.heal().await;
+    fixture.store.fold_queue().await.unwrap();
+    assert!(is_deferred(&fixture.store, NewObject::default()).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_recovery_is_retried() {
+    let mut fixture = deferring().await;
+    put(&fixture.store, 7).await;
+    apply_only(&fixture.store).await;
+    Arc::get_mut(&mut fixture.store).unwrap().folds = DeferredFolds::default();
+    damage_journal(&fixture).await;
+    fixture.store.start_deferred_folds().await;
+    assert_eq!(bytes_used(&fixture.store).await, 15);
+
+    fixture.node.heal().await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(bytes_used(&fixture.store).await, 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_expires_folds_before_the_response() {
+    let store = deferring().await.store;
+    assert!(is_deferred(&store, NewObject::default()).await);
+    let expires_at = Some(store.expiry_now() + 3600);
+    assert!(!is_deferred(&store, NewObject { expires_at, ..NewObject::default() }).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn object_lock_and_replication_fold_before_the_response() {
+    // A promoted replica has no rules that would queue the change for replication.
+    for (setting, value) in [("s3-object-lock", "enabled"), ("replica", "promoted")] {
+        let store = deferring().await.store;
+        put(&store, 5).await;
+        assert!(is_pending(&store).await);
+
+        let header = (format!("x-container-sysmeta-{setting}"), value.to_owned());
+        store.update_container("a", "c", vec![header]).await.unwrap();
+        put(&store, 7).await;
+        assert!(!is_pending(&store).await, "{setting}");
+        assert_eq!(listed(&store).await, [(7, true), (5, false), (1, false)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_queue_is_bounded_and_drained_at_shutdown() {
     let store = deferring().await.store;
     let paths: Vec<_> = (0..=MAX_KEYS).map(|number| ObjectPath::new("a", "c", &number.to_string())).collect();

@@ -87,7 +87,7 @@ impl Store {
     pub(super) async fn fold_even_if_full(&self, key: KeyState) -> Result<(), StoreError> {
         let applied = self.apply_steps(&key).await;
         let key = match applied {
-            Err(StoreError::Full) => Box::pin(self.apply_in_reserve(&key.path, key.policy)).await?,
+            Err(StoreError::Full) => Box::pin(self.apply_queued_in_reserve(&key)).await?,
             applied => applied.map(|()| key)?,
         };
         self.clear_journal(&key).await
