@@ -315,6 +315,7 @@ impl Enlisted {
         let server = witness.join(&part.membership, peers, || tokio::spawn(server.run(listener, stop))).await;
         // A copy of a machine that runs must not serve clients.
         part.membership.announce_start(address).await?;
+        witness.confirm_start();
         let serving = Serving { part, store, server, address, placing: tokio::sync::Mutex::default() };
         serving.place().await;
         Ok(serving)

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -25,6 +26,9 @@ const OLD_RELEASE_PAUSE: Duration = Duration::from_secs(30);
 #[derive(Serialize, Deserialize)]
 pub struct Announcement {
     boot: BootId,
+    /// The members have not accepted this start yet. A witness that joined or restarted just now knows no other boot.
+    #[serde(default)]
+    is_starting: bool,
     /// The witness replaces its record only if it equals this one, so no record is lost before the caller has seen it.
     checked: Positions,
     offered: Positions,
@@ -44,6 +48,7 @@ pub struct Receipt {
 pub(super) struct Cluster {
     membership: Arc<Membership>,
     peers: Arc<TlsPeers>,
+    is_starting: AtomicBool,
     /// Each is locked during an exchange.
     links: Mutex<HashMap<String, Arc<tokio::sync::Mutex<Link>>>>,
     /// Members of an earlier release, and when they were last asked.
@@ -105,6 +110,7 @@ impl Witness {
         let _ = self.cluster.set(Cluster {
             membership,
             peers,
+            is_starting: AtomicBool::new(true),
             links: Mutex::default(),
             outdated: Mutex::default(),
         });
@@ -116,18 +122,25 @@ impl Witness {
         listening
     }
 
+    /// Lets witnesses record this process's positions. Call it once no member has refused the process as a copy.
+    pub(crate) fn confirm_start(&self) {
+        if let Some(cluster) = self.cluster.get() {
+            cluster.is_starting.store(false, Ordering::Relaxed);
+        }
+    }
+
     /// Handles another member's announcement.
     pub async fn respond(&self, caller: &str, announcement: Announcement) -> Receipt {
-        let Announcement { boot, checked, offered, yours, last_acceptance } = announcement;
+        let Announcement { boot, is_starting, checked, offered, yours, last_acceptance } = announcement;
         self.node.note_acceptance(last_acceptance);
         self.check(yours).await;
 
         // The positions of a copy of a running node would make the original look rolled back.
-        let mut may_be_copy = false;
+        let mut may_be_copy = is_starting;
         if let Some(cluster) = self.cluster.get() {
             cluster.outdated.lock().remove(caller);
             cluster.membership.forget_reached(caller);
-            may_be_copy = cluster.membership.boot_of(caller).is_some_and(|known| known != boot);
+            may_be_copy |= cluster.membership.boot_of(caller).is_some_and(|known| known != boot);
         }
 
         let mut records = self.records.lock();
@@ -166,6 +179,7 @@ impl Witness {
             let offered = link.offer(current.clone());
             let announcement = Announcement {
                 boot: cluster.membership.boot(),
+                is_starting: cluster.is_starting.load(Ordering::Relaxed),
                 checked: link.checked.clone(),
                 offered,
                 yours: self.record_of(&member.name),
