@@ -184,6 +184,8 @@ class Trial:
             return status["health"] == "healthy" and tolerance(status) == self.layout.tolerance
 
         wait_until("the status is healthy, with the full tolerance", self.status, accept=is_full, interval=0.3)
+        # may-stop also waits for a restarted node's own check that it has missed no write.
+        wait_until("every node is ready", lambda: all(node.health("/readyz").ok for node in self.cluster))
 
     # Failures
 
