@@ -66,6 +66,10 @@ impl Sources {
         });
         facts.findings.extend(self.reloader.finding().into_iter().chain(self.root_key.finding()));
         facts.findings.extend(overload::finding(kodiak_proxy::overload::last_refusal(), Instant::now()));
+        if self.losses.store.has_failing_folds() {
+            let problem = "it cannot complete some versioned PUTs. Check its log and its devices";
+            facts.findings.push(Code::NODE_PROBLEM.finding(problem.to_owned()));
+        }
 
         let cloud = self.read_cloud().await.map_err(|error| format!("{error:#}"));
         let has_disks = settings.volume.is_some() || settings.compute.is_some();

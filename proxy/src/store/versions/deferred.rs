@@ -141,11 +141,13 @@ impl Store {
 
             let mut delay = RETRY_DELAY;
             while let Err(error) = result {
-                tracing::info!(%error, "failed to recover journal records; will retry");
+                store.folds.state.write().is_failing = true;
+                tracing::warn!(%error, "failed to recover journal records; will retry");
                 sleep(delay).await;
                 delay = MAX_RECOVERY_DELAY.min(delay * 2);
                 result = store.recover_folds().await;
             }
+            store.folds.state.write().is_failing = false;
             store.run_folds().await;
         });
         *self.folds.worker.lock() = Some(worker);
@@ -163,6 +165,11 @@ impl Store {
         if !matches!(timeout(MAX_WAIT, Box::pin(self.fold_queue())).await, Ok(Ok(()))) {
             tracing::info!("failed to fold all journal records; the next start completes them");
         }
+    }
+
+    /// Whether an acknowledged PUT cannot be folded now.
+    pub fn has_failing_folds(&self) -> bool {
+        self.folds.state.read().is_failing
     }
 
     /// Call this before reading a bucket's totals, which count a version twice during its fold.

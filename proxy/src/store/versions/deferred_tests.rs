@@ -160,6 +160,7 @@ async fn nothing_is_queued_while_a_fold_fails() {
     put(&fixture.store, 7).await;
     damage_journal(&fixture).await;
     fixture.store.fold_queue().await.unwrap_err();
+    assert!(fixture.store.has_failing_folds());
     assert!(!is_deferred(&fixture.store, NewObject::default()).await);
 
     fixture.node.heal().await;
@@ -176,9 +177,11 @@ async fn a_failed_recovery_is_retried() {
     damage_journal(&fixture).await;
     fixture.store.start_deferred_folds().await;
     assert_eq!(bytes_used(&fixture.store).await, 15);
+    assert!(fixture.store.has_failing_folds());
 
     fixture.node.heal().await;
     tokio::time::sleep(Duration::from_secs(60)).await;
+    assert!(!fixture.store.has_failing_folds());
     assert_eq!(bytes_used(&fixture.store).await, 8);
 }
 
