@@ -16,6 +16,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::fold::OnFull;
 use super::is_null;
 use super::journal::{KeyState, Step};
 use super::list_pending::is_pending;
@@ -175,7 +176,7 @@ impl Store {
     /// Call this before reading a bucket's totals, which count a version twice during its fold.
     pub(crate) async fn finish_folds(&self, account: &str, container: &str) {
         let keys = self.folds.queued(|path| path.account() == account && path.container() == container);
-        if let Err(error) = Box::pin(self.fold_keys(keys)).await {
+        if let Err(error) = Box::pin(self.fold_keys(keys, OnFull::UseReserve)).await {
             tracing::debug!(%error, "failed to fold a journal record; the bucket's size may be too high");
         }
     }
@@ -223,7 +224,7 @@ impl Store {
 
     pub(super) async fn fold_queue(&self) -> Result<(), StoreError> {
         let keys = self.folds.queued(|_| true);
-        let folded = self.fold_keys(keys).await;
+        let folded = self.fold_keys(keys, OnFull::UseReserve).await;
         let was_failing = std::mem::replace(&mut self.folds.state.write().is_failing, folded.is_err());
         if !was_failing && let Err(error) = &folded {
             tracing::warn!(%error, "failed to complete a versioned PUT; will retry. Run `kodiak status`");
@@ -231,20 +232,29 @@ impl Store {
         self.save_fold_buckets().await.and(folded)
     }
 
-    async fn fold_keys(&self, keys: Vec<(ObjectPath, PolicyIndex)>) -> Result<(), StoreError> {
-        let folds = stream::iter(keys).map(|(path, policy)| self.fold_key(path, policy));
+    async fn fold_keys(
+        &self,
+        keys: Vec<(ObjectPath, PolicyIndex)>,
+        on_full: OnFull,
+    ) -> Result<(), StoreError> {
+        let folds = stream::iter(keys).map(|(path, policy)| self.fold_key(path, policy, on_full));
         let results: Vec<_> = folds.buffer_unordered(CONCURRENT_FOLDS).collect().await;
         results.into_iter().collect()
     }
 
-    async fn fold_key(&self, path: ObjectPath, policy: PolicyIndex) -> Result<(), StoreError> {
+    async fn fold_key(
+        &self,
+        path: ObjectPath,
+        policy: PolicyIndex,
+        on_full: OnFull,
+    ) -> Result<(), StoreError> {
         let hash = self.map().object(&path, policy)?.hash;
         let _turn = self.version_locks.lock(hash).await;
 
         // Any other change has applied the queued one before its own commit.
-        let key = self.read_key(&path, policy, true).await?;
+        let key = self.read_key(&path, policy, true).await.map_err(|error| error.about(&path))?;
         if key.is_small_put() {
-            match Box::pin(self.fold_even_if_full(key)).await {
+            match Box::pin(self.fold_acknowledged(key, on_full)).await {
                 // Without a container, the account has been deleted.
                 Ok(()) | Err(StoreError::NoContainer) => {}
                 Err(error) => return Err(error),
@@ -309,7 +319,7 @@ impl Store {
                 .filter(|entry| is_pending(entry))
                 .map(|entry| (ObjectPath::new(account, container, entry.name()), policy))
                 .collect();
-            result = self.fold_keys(keys).await.and(result);
+            result = self.fold_keys(keys, OnFull::KeepJournal).await.and(result);
 
             query.marker = page.entries.last().map(|entry| entry.name().to_owned());
             if !page.truncated || query.marker.is_none() {

@@ -134,6 +134,22 @@ async fn a_fold_in_the_reserve_closes_the_queue() {
     assert!(!is_pending(&store).await);
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_scan_after_a_crash_leaves_the_reserve_of_a_full_disk_alone() {
+    let Fixture { mut store, node } = deferring().await;
+    let id = put(&store, 7).await;
+    Arc::get_mut(&mut store).unwrap().folds = DeferredFolds::default();
+    node.set_full(true).await;
+
+    store.recover_folds().await.unwrap();
+    assert!(is_pending(&store).await);
+    assert_eq!(length(store.open(&path(), POLICY).await).await, 7);
+    assert_eq!(listed(&store).await, [(7, true), (1, false)]);
+
+    store.delete_version(&path(), POLICY, id, true).await.unwrap();
+    assert_eq!(listed(&store).await, [(1, true)]);
+}
+
 /// Makes the key's journal record unreadable until the node is healed.
 async fn damage_journal(fixture: &Fixture) {
     for index in 0..ballots(fixture).await.len() {
@@ -159,7 +175,8 @@ async fn nothing_is_queued_while_a_fold_fails() {
     let fixture = deferring().await;
     put(&fixture.store, 7).await;
     damage_journal(&fixture).await;
-    fixture.store.fold_queue().await.unwrap_err();
+    let error = fixture.store.fold_queue().await.unwrap_err();
+    assert!(error.to_string().contains(&path().to_string()), "{error}");
     assert!(fixture.store.has_failing_folds());
     assert!(!is_deferred(&fixture.store, NewObject::default()).await);
 

@@ -22,6 +22,15 @@ const ATTEMPTS: u32 = 16;
 /// The age at which a reader assumes that the coordinator of a journal record has crashed.
 const ABANDONED: Duration = Duration::from_secs(2);
 
+/// What the fold of an acknowledged PUT does if the disk of its version record is full.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum OnFull {
+    /// For the queue, whose length is bounded.
+    UseReserve,
+    /// For the scan after a crash. It also finds the records that earlier PUTs left on a full disk, however many.
+    KeepJournal,
+}
+
 impl Store {
     /// Reads a key's head, with its inline bytes if `data`. Writes nothing but what a register read does.
     pub(super) async fn read_key(
@@ -83,10 +92,11 @@ impl Store {
         Ok(())
     }
 
-    /// [`Store::fold`] for a PUT that was acknowledged while the disk had space. Fails if the journal record stays.
-    pub(super) async fn fold_even_if_full(&self, key: KeyState) -> Result<(), StoreError> {
+    /// [`Store::fold`] for a PUT that was acknowledged. Fails if the journal record cannot be cleared.
+    pub(super) async fn fold_acknowledged(&self, key: KeyState, on_full: OnFull) -> Result<(), StoreError> {
         let applied = self.apply_steps(&key).await;
         let key = match applied {
+            Err(StoreError::Full) if on_full == OnFull::KeepJournal => return Ok(()),
             Err(StoreError::Full) => Box::pin(self.apply_queued_in_reserve(&key)).await?,
             applied => applied.map(|()| key)?,
         };
