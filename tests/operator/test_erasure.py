@@ -70,11 +70,21 @@ def test_impossible_layouts_create_no_store(new_node, root):
         (("--device", disk, disk / "inner"), "overlaps"),
         (("--device", disk, root / "used"), "not empty"),
         (("--device", root / "none/*"), "matches no directory"),
+        (("--device", root / "disk-{1...4}"), "does not expand lists"),
+        (("--device", f"{disk},{root}/other"), "does not expand lists"),
         (("--device", root), "contains the data directory"),
         (("--device", disk, "--index", disk / "index"), "inside a device"),
     ]:
         assert error in node.cli("up", *options, check=False).stderr
         assert not node.config.exists()
+
+
+def test_a_pattern_does_not_become_a_device(new_node, root):
+    node = new_node().up()
+    for command in ("add", "d9"), ("replace", "d1"):
+        for name, error in ("none-*", "matches no directory"), ("disk-{1...4}", "does not expand lists"):
+            assert error in node.cli("device", *command, root / name, check=False).stderr
+            assert not (root / name).exists()
 
 
 def test_objects_of_32_kib_take_less_than_twice_their_size(new_node):

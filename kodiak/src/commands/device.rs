@@ -180,6 +180,7 @@ pub fn change_running(folder: &Path, settings: &Settings, change: DeviceChange) 
 }
 
 fn add(arguments: Add) -> Result<()> {
+    disks::refuse_pattern(&arguments.path)?;
     let folder = folder(arguments.data);
     let device = DeviceSettings { name: arguments.name, path: std::path::absolute(arguments.path)? };
     let (slot, settings) = (devices::slot(&device), Settings::load(&folder.join(data::CONFIG))?);
@@ -245,6 +246,7 @@ fn add_to_standalone(folder: &Path, settings: &Settings, slot: &Slot) -> Result<
 }
 
 fn replace(Replace { device: Named { name, data }, path, force }: Replace) -> Result<()> {
+    path.as_deref().map(disks::refuse_pattern).transpose()?;
     let folder = folder(data);
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let configured = &settings.storage.devices;

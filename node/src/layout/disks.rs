@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use anyhow::{Result, ensure};
 use kodiak_cluster::disk::Slot;
 use rustix::fs::{major, makedev, minor};
 
@@ -72,6 +73,20 @@ pub fn capacity(slots: &[Slot], name: &str, reserve: Option<u64>) -> u64 {
     let usable = rustix::fs::statvfs(path)
         .map(|it| (it.f_blocks.saturating_sub(it.f_bfree) + it.f_bavail) * it.f_frsize);
     kodiak_storage_node::Node::capacity_of(usable.unwrap_or(0), reserve) / sharing.max(1) as u64
+}
+
+/// Refuses a missing path that was meant to name several disks. It would become one new folder on the system's disk.
+pub fn refuse_pattern(path: &Path) -> Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    let shown = path.display().to_string();
+    ensure!(!shown.contains(['*', '?']), "{shown} matches no directory. Are the disks mounted?");
+    ensure!(
+        !shown.contains('{') && !shown.contains(",/"),
+        "{shown} is not a directory, and Kodiak does not expand lists. Give each path separately"
+    );
+    Ok(())
 }
 
 /// Prints a warning if a path outside the data directory is missing, or looks like an empty mount point.

@@ -129,10 +129,7 @@ pub fn devices(folder: &Path, paths: &[PathBuf], subfolders: u16) -> Result<Vec<
                 other.display()
             );
         }
-        ensure!(
-            path.exists() || !shown.to_string().contains(['*', '?']),
-            "--device {shown} matches no directory. Are the disks mounted?"
-        );
+        disks::refuse_pattern(path)?;
         disks::warn_if_unmounted(path, &folder);
         devices.push(DeviceSettings { name, path: std::path::absolute(path)? });
     }
