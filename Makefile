@@ -102,6 +102,11 @@ release: packages ## Build the package, the tarball, the image and the chart in 
 	@scripts/packages dpkg-dev
 	@scripts/release
 
+docs: ## Build the manual as a searchable book in target/book
+	@scripts/packages git python3 build-essential
+	@scripts/cargo-tool mdbook 0.5.2
+	@$(ENV) scripts/book "$$CARGO_TARGET_DIR"
+
 packages: ## Install the packages that a build needs
 	@scripts/packages $(BUILD_PACKAGES)
 
@@ -147,6 +152,10 @@ operator-smoke: dev ## Test the operator's commands briefly, on loopback
 rustdoc: dev ## Build the API documentation, and fail on a broken link
 	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
 	@$(ENV) RUSTDOCFLAGS="-D warnings" cargo doc -p kodiak-node -p kodiak-features --lib --no-deps --locked --quiet --document-private-items
+
+book: docs ## Check that the book has every page of the manual, and that its links and images work
+	@scripts/packages python3-venv
+	@scripts/pytest tests/book
 
 licenses: ## Check the licences and sources of all dependencies
 	@scripts/cargo-tool cargo-deny 0.19.0
