@@ -5,9 +5,12 @@
 
 mod cloud_client;
 mod commands;
+mod help;
 mod prompt;
+#[cfg(test)]
+mod reference;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use kodiak_node::{bootstrap, output, process};
 use std::sync::LazyLock;
 
@@ -19,13 +22,12 @@ const EXAMPLES: &str = "Examples:
   kodiak up                          start a local node in the foreground
   kodiak up --data /srv/kodiak -d    start in the background, with another data directory
   kodiak down --data /srv/kodiak     stop it
+  kodiak status                      see whether the store is healthy
   kodiak launch debian web           create a virtual machine
   kodiak ssh web                     log in to it
-  kodiak server list                 list the virtual machines
-  kodiak ring show object.ring       inspect a ring";
+  kodiak server list                 list the virtual machines";
 
-/// Object storage (Swift, S3) with identity (Keystone), image (Glance), volume (Cinder), network (Neutron) and
-/// compute (Nova) services.
+/// S3 and Swift object storage, with OpenStack identity, image, volume, network and compute services.
 #[derive(Parser, Debug)]
 #[command(name = "kodiak", version = LONG_VERSION.as_str(), after_help = EXAMPLES)]
 struct Arguments {
@@ -37,17 +39,17 @@ struct Arguments {
 enum Command {
     /// Start Kodiak. The first start creates the data directory, rings and credentials.
     Up(commands::up::Up),
-    /// Stop a server started with `kodiak up` or `kodiak run`.
+    /// Stop a node that was started with `kodiak up` or `kodiak run`.
     Down(commands::down::Down),
-    /// Show the store's health, how many disks or nodes may fail, and what to do next.
+    /// Start here: show the whole store's health, what may fail, and what to do next.
     Status(commands::status::Status),
     /// Print the log of a node that runs in the background or as the packaged service.
     Logs(commands::logs::Logs),
     /// Search or export the audit trail of logins and changes, newest first.
     Audit(commands::audit::Audit),
-    /// Check that this node is ready, for the probes of a container.
+    /// Probe whether this one node can take requests, for a container's health check.
     Health(commands::health::Health),
-    /// List lost and damaged objects by name.
+    /// Check the stored data, and list lost and damaged objects by name.
     Check(commands::check::Check),
     /// Write a recovery kit, or rebuild a node from one and its disks.
     #[command(subcommand)]
@@ -60,9 +62,9 @@ enum Command {
     Clock(commands::clock::ClockCommand),
     /// Add services to an existing data directory.
     Enable(commands::enable::Enable),
-    /// Check whether this machine can run servers, and say how to get what is missing.
+    /// Check that this machine can run virtual machines, and say what is missing.
     Doctor(commands::doctor::Doctor),
-    /// Create a server that is reachable by ssh, from an image or the catalogue.
+    /// Create a server (a virtual machine) that is reachable by ssh.
     Launch(commands::launch::Launch),
     /// Log in to a server, from this node or another computer.
     Ssh(commands::ssh::Ssh),
@@ -72,12 +74,12 @@ enum Command {
     /// Move a volume into the object store.
     #[command(subcommand)]
     Volume(commands::volume::VolumeCommand),
-    /// Connect standard input and output to a TCP port of a floating IP, for ssh's `ProxyCommand`.
+    /// Connect standard input and output to a floating IP's TCP port, as a proxy for ssh.
     Connect(commands::connect::Connect),
-    /// Make floating IPs addresses of this machine's LAN.
+    /// Use addresses of this machine's LAN as floating IPs.
     #[command(subcommand)]
     Lan(commands::lan::LanCommand),
-    /// Run the server in the foreground from a configuration file.
+    /// Run a node in the foreground from a configuration file.
     Run(commands::run::Run),
     /// Make buckets, users and policies match a file.
     Apply(commands::apply::Apply),
@@ -92,7 +94,7 @@ enum Command {
     /// Watch and verify bucket replication to another site, and fail over.
     #[command(subcommand)]
     Replication(commands::replication::ReplicationCommand),
-    /// Create, list and revoke S3 keys that are limited to a bucket or prefix, or explain the access of any key.
+    /// Create, list and revoke S3 keys for a bucket or prefix, or explain a key's access.
     #[command(subcommand)]
     Key(commands::key::KeyCommand),
     /// Create, list, rotate and back up the master keys of encryption at rest.
@@ -133,8 +135,18 @@ enum Command {
     Version,
 }
 
+/// The command line, with its help in groups.
+fn program() -> clap::Command {
+    help::grouped(Arguments::command())
+}
+
+fn parse() -> Result<Arguments, clap::Error> {
+    let mut matches = program().try_get_matches()?;
+    Arguments::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut program()))
+}
+
 fn main() -> std::process::ExitCode {
-    let arguments = Arguments::try_parse().unwrap_or_else(|error| {
+    let arguments = parse().unwrap_or_else(|error| {
         if error.use_stderr() {
             commands::cluster::mark_rejected_join();
             commands::host::mark_rejected_join();

@@ -62,7 +62,9 @@ def command_line(*path):
             yield f"{command} {flag} short {short}"
         for variable in re.findall(r"\[env:\s+(\w+)", text):
             yield f"{command} {flag} env {variable}"
-    for name in re.findall(r"^  (\S+)", sections.get("Commands", ""), re.MULTILINE):
+    # The top-level help has a section for each group of commands.
+    groups = ["Commands"] if path else [title for title in sections if title not in ("Options", "Examples")]
+    for name in re.findall(r"^  (\S+)", "".join(sections.get(title, "") for title in groups), re.MULTILINE):
         if name != "help":
             yield from command_line(*path, name)
 
