@@ -197,6 +197,43 @@ def test_half_a_disk_file_is_refused(glance, disk_format, options):
     assert put(glance, f"{create(glance, disk_format)}/file", file[: len(file) // 2]).status_code == 415
 
 
+# Its last cluster is partial in every format, and compresses to about half.
+ODD_DISK = random.Random(1).randbytes((1 << 19) + 4096).hex().encode()
+COMPRESSED_QCOW2 = [("qcow2", "qcow2 -c"), ("qcow2", "qcow2 -c -o compression_type=zstd")]
+
+
+@pytest.mark.parametrize("disk_format, options", [*FORMATS, *COMPRESSED_QCOW2])
+def test_a_file_that_ends_inside_its_last_cluster_is_refused(glance, disk_format, options):
+    file = convert(ODD_DISK, options)
+    is_compressed = "-c" in options.split() or "streamOptimized" in options
+    end = len(file.rstrip(b"\0")) if is_compressed else file.rindex(ODD_DISK[-512:]) + 512
+    image = create(glance, disk_format)
+
+    refused = put(glance, f"{image}/file", file[: end - 1024])
+
+    # A fixed VHD has its only header at the end.
+    assert refused.status_code == 415 and ("footer" if "fixed" in options else "truncated") in refused.text
+    assert put(glance, f"{image}/file", file if "fixed" in options else file[:end]).ok
+    assert glance("GET", f"{image}/raw").content == ODD_DISK
+
+
+def test_a_qcow2_may_omit_the_zeros_that_end_its_last_cluster(glance, tmp_path):
+    (tmp_path / "disk").write_bytes(convert(DISK, "qcow2").rstrip(b"\0"))
+    run("qemu-img", "check", tmp_path / "disk")
+    image = create(glance, "qcow2")
+    assert put(glance, f"{image}/file", (tmp_path / "disk").read_bytes()).ok
+    assert glance("GET", f"{image}/raw").content == DISK
+
+
+def test_a_qcow2_must_have_each_allocated_subcluster(glance, tmp_path):
+    run("qemu-img", "create", "-f", "qcow2", "-o", "extended_l2=on", tmp_path / "disk", "1M")
+    run("qemu-io", "-c", "write -P 1 0 8k", tmp_path / "disk")
+    file = (tmp_path / "disk").read_bytes()
+    image = create(glance, "qcow2")
+    assert "truncated" in put(glance, f"{image}/file", file[:-4096]).text
+    assert put(glance, f"{image}/file", file).ok
+
+
 @pytest.mark.parametrize("encrypted", [False, True])
 def test_a_qcow2_that_ends_before_or_inside_a_table_is_refused(glance, encrypted):
     file = bytearray(convert(bytes(1 << 20) + DISK, "qcow2"))

@@ -3,9 +3,11 @@
 import random
 
 import pytest
+import requests
 from framework import wait_until, wait_until_available
+from framework.api import log_in
 from framework.ova import convert
-from test_server_commands import DISK, Member, start
+from test_server_commands import DISK, PASSWORD, Member, start
 
 pytestmark = pytest.mark.long
 MIB = 1 << 20
@@ -30,6 +32,36 @@ def test_the_raw_copy_for_local_root_disks_counts_once_towards_the_image_quota(n
 
     member.glance("DELETE", f"/images/{first}")
     member.launch("second d --root-disk local")
+    assert used() == 8
+
+
+def test_a_failed_conversion_uses_no_quota(new_node):
+    node = new_node().up("--devices", 1, "--services", "image")
+    keystone = node.keystone(node.admin_token())
+    project = keystone.create("/projects", project={"name": "converter"})["id"]
+    user = keystone.create("/users", user={"name": "converter", "password": PASSWORD})["id"]
+    for role in keystone("GET", "/roles").json()["roles"]:
+        if role["name"] in ("member", "service"):
+            keystone("PUT", f"/projects/{project}/users/{user}/roles/{role['id']}")
+    glance = node.glance(log_in(keystone.url, "converter", PASSWORD, "converter"))
+
+    def download_as_compute_does(file):
+        image = glance("POST", "/images", json={"disk_format": "vmdk", "container_format": "bare"}).json()["id"]
+        glance("PUT", f"/images/{image}/file", data=file, headers={"Content-Type": "application/octet-stream"})
+        glance("GET", f"/images/{image}/raw")
+
+    def used():
+        return glance("GET", "/info/usage").json()["usage"]["image_size_total"]["usage"]
+
+    grains = [bytes([number]) * (64 << 10) for number in (1, 2, 3)]
+    file = convert(b"".join(grains).ljust(8 * MIB, b"\0"))
+    zlib_header = b"\x78\x9c"
+    first, _, rest = file.partition(zlib_header)
+    with pytest.raises((requests.ConnectionError, requests.exceptions.ChunkedEncodingError)):
+        download_as_compute_does(first + zlib_header + rest.replace(zlib_header, b"\0\0", 1))
+    assert used() == 0
+
+    download_as_compute_does(file)
     assert used() == 8
 
 

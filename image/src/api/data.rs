@@ -206,12 +206,13 @@ async fn download_raw(
     let image = downloadable(&images, &context, &id).await?;
     let (size, mut pieces) = images.raw_disk(&image).await?;
     let first = pieces.try_next().await?;
+    let mut pieces = stream::iter(first.map(Ok)).chain(pieces).boxed();
     // Compute stores what it downloads here. A user's download leaves no copy in the cloud.
     if context.asker().roles.iter().any(|role| role.name == "service") {
-        images.charge_raw_copy(&image, size).await?;
+        pieces = images.meter_raw_copy(image, size, pieces).await?;
     }
     let headers = [(CONTENT_TYPE, BYTES.to_owned()), (CONTENT_LENGTH, size.to_string())];
-    Ok((headers, Body::from_stream(stream::iter(first.map(Ok)).chain(pieces))).into_response())
+    Ok((headers, Body::from_stream(pieces)).into_response())
 }
 
 /// `bytes=0-9`, `bytes=10-` or `bytes=-5`; none if it makes no sense or lies beyond the end.

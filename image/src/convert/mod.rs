@@ -62,6 +62,15 @@ enum Cluster {
     Packed { at: u64, length: u64, packing: Packing },
 }
 
+impl Cluster {
+    fn start(&self) -> Option<u64> {
+        match self {
+            Cluster::Zero => None,
+            Cluster::At(at) | Cluster::Partial { at, .. } | Cluster::Packed { at, .. } => Some(*at),
+        }
+    }
+}
+
 /// How a cluster is compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Packing {
@@ -97,26 +106,51 @@ impl Disk {
         disk.map_err(broken)
     }
 
-    async fn check_tables(&self, image: &dyn Device) -> Result<()> {
-        let is_missing = |entry: &[u8]| match (self.says)(entry) {
-            Cluster::Zero => false,
-            Cluster::At(at) | Cluster::Partial { at, .. } | Cluster::Packed { at, .. } => at >= image.size(),
-        };
-        let mut clusters = self.size.div_ceil(self.cluster.max(1));
+    /// Refuses a table that is cut off. Returns the cluster that lies last in the file, and its bytes of the disk.
+    async fn last_cluster(&self, image: &dyn Device) -> Result<(Cluster, u64)> {
+        let mut last = (Cluster::Zero, 0);
+        let mut left = self.size;
         for table in self.tables.iter().copied() {
-            let entries = clusters.min(self.entries);
-            clusters -= entries;
+            let mut covered = left.min(self.entries.saturating_mul(self.cluster));
+            left -= covered;
+            let entries = covered.div_ceil(self.cluster.max(1));
             let length = if table == 0 { 0 } else { entries * self.width as u64 };
+
             for start in (0..length).step_by(TABLE_PART as usize) {
                 let part =
                     read_exact(image, table.saturating_add(start), TABLE_PART.min(length - start)).await?;
-                if part.chunks_exact(self.width).any(is_missing) {
-                    return Err(truncated());
+                for cluster in part.chunks_exact(self.width).map(&self.says) {
+                    let size = covered.min(self.cluster);
+                    covered -= size;
+                    if cluster.start() > last.0.start() {
+                        last = (cluster, size);
+                    }
                 }
                 tokio::task::yield_now().await;
             }
         }
-        Ok(())
+        Ok(last)
+    }
+
+    async fn check_end(&self, image: &dyn Device, format: Format) -> Result<()> {
+        let (cluster, size) = self.last_cluster(image).await?;
+        let has = |at: u64, length: u64| at.saturating_add(length) <= image.size();
+        let is_complete = match cluster {
+            Cluster::Zero => true,
+            // A valid qcow2 file may end inside its last cluster, whose rest reads as zeros.
+            Cluster::At(at) if format == Format::Qcow2 => has(at, 1),
+            Cluster::At(at) => has(at, size),
+            Cluster::Partial { at, present } => {
+                let subcluster = self.cluster / SUBCLUSTERS;
+                let last = (0..size.div_ceil(subcluster)).rfind(|number| present >> number & 1 == 1);
+                has(at + last.unwrap_or(0) * subcluster, 1)
+            }
+            // The length is only an upper bound, so the decoder has to decide.
+            Cluster::Packed { at, length, packing } => {
+                has(at, length) || unpack(&inspect::read(image, at, length).await?, size, packing).is_ok()
+            }
+        };
+        if is_complete { Ok(()) } else { Err(truncated()) }
     }
 
     /// Its bytes, in their order.
@@ -137,17 +171,17 @@ impl Disk {
     }
 }
 
-/// Refuses a file that ends before one of its tables ends, or one of its clusters starts. It reads only the tables.
+/// Refuses a file that lacks a part of a table or a cluster. It reads only the tables and the last cluster.
 pub async fn check_complete(image: &dyn Device, format: Format) -> Result<()> {
     if format != Format::Qcow2 {
-        return Disk::open(image, format).await?.check_tables(image).await;
+        return Disk::open(image, format).await?.check_end(image, format).await;
     }
 
     let head = read_exact(image, 0, image.size().clamp(qcow2::MIN_HEADER, SECTOR)).await?;
     // Glance accepts a header without a valid layout.
     let Ok(header) = qcow2::Header::parse_layout(&head) else { return Ok(()) };
     let l1_table = read_exact(image, header.l1_offset, header.l1_entries * 8).await?;
-    header.disk(&l1_table).check_tables(image).await
+    header.disk(&l1_table).check_end(image, format).await
 }
 
 async fn read_exact(image: &dyn Device, at: u64, length: u64) -> Result<Vec<u8>> {

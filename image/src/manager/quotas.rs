@@ -1,11 +1,13 @@
 //! What a project may have.
 
+use futures_util::{StreamExt, TryStreamExt};
 use http::StatusCode;
 use kodiak_service::db::{Connection, Database};
 use kodiak_service::quota::{Excess, Quotas, Resource, UNLIMITED, Usage};
 use kodiak_service::{Error, Result};
 
 use super::Images;
+use crate::drivers::web::Pieces;
 use crate::model::Image;
 use crate::settings::QuotaSettings;
 use crate::store;
@@ -98,15 +100,44 @@ pub fn fits(before: &[Usage], charge: &[(&str, i64)]) -> Result<()> {
     if excess.is_empty() { Ok(()) } else { Err(refusal(&excess)) }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum RawCopy {
+    Planned,
+    Complete,
+}
+
 impl Images {
-    /// Charges the image's owner for its raw copy. All servers share one copy, so a second call charges nothing.
-    pub(crate) async fn charge_raw_copy(&self, image: &Image, size: u64) -> Result<()> {
+    /// Refuses a raw copy that does not fit the owner's quota, and charges for it just before its last piece.
+    ///
+    /// A conversion that fails or is interrupted leaves no copy, and so costs nothing.
+    pub(crate) async fn meter_raw_copy(&self, image: Image, size: u64, pieces: Pieces) -> Result<Pieces> {
+        self.admit_raw_copy(&image, size, RawCopy::Planned).await?;
+
+        let images = self.clone();
+        let mut sent = 0;
+        let metered = pieces.and_then(move |piece| {
+            sent += piece.len() as u64;
+            let complete = (sent == size).then(|| (images.clone(), image.clone()));
+            async move {
+                if let Some((images, image)) = complete {
+                    images.admit_raw_copy(&image, size, RawCopy::Complete).await?;
+                }
+                Ok(piece)
+            }
+        });
+        Ok(metered.boxed())
+    }
+
+    /// All servers share one copy, so a second one is free.
+    async fn admit_raw_copy(&self, image: &Image, size: u64, copy: RawCopy) -> Result<()> {
         let Some(owner) = image.owner.clone() else { return Ok(()) };
-        let charged = self.db.group((image.id.clone(), owner, size), |(id, owner, size), db| {
+        let charged = self.db.group((image.id.clone(), owner, size, copy), |(id, owner, size, copy), db| {
             Box::pin(async move {
                 if !store::has_raw_copy(db, id).await? {
                     QUOTAS.check(db, owner, &charge(*size, false)).await?;
-                    store::set_raw_size(db, id, *size).await?;
+                    if *copy == RawCopy::Complete {
+                        store::set_raw_size(db, id, *size).await?;
+                    }
                 }
                 Ok(())
             })
