@@ -148,8 +148,10 @@ async fn create(
     call.permit_backup_metadata(&volume.project_id, &Attributes::new(), &wanted.metadata)?;
     let who = call.whoever();
     let size = snapshot.as_ref().map_or(volume.size, |snapshot| snapshot.size);
-    let spare_quota =
-        if call.is_service() { Ok(()) } else { volumes.check_spare_quota(&who.project, size).await };
+    let spare_quota = match call.is_service() {
+        true => volumes.check_share(&volume, &wanted.metadata, size).await,
+        false => volumes.check_spare_quota(&who.project, size).await,
+    };
     let backup = volumes.begin_backup(&who, (&volume, snapshot.as_ref()), wanted, spare_quota).await?;
     Ok((StatusCode::ACCEPTED, Json(json!({ "backup": brief(&call, &backup) }))))
 }

@@ -105,7 +105,8 @@ impl Volumes {
         self.begin_backup(who, source, new, Ok(())).await
     }
 
-    /// `spare_quota` is the result of [`Volumes::check_spare_quota`]. An invalid request is reported before it.
+    /// `spare_quota` is the result of [`Volumes::check_spare_quota`] or [`Volumes::check_share`]. An invalid request is
+    /// reported before it.
     pub(crate) async fn begin_backup(
         &self,
         who: &Who,

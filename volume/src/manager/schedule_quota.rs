@@ -4,7 +4,8 @@
 //! concurrent changes fit only singly, or a quota is lowered later, the schedule stops and reports that.
 //!
 //! A request that chooses a schedule or its volume type is refused. A schedule that is only inherited, from a backup or
-//! the default type, blocks no request. Its volume or server shows a warning instead.
+//! the default type, blocks no request. Its volume or server shows a warning instead, and it gets only the quota that
+//! the schedules of older volumes leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,8 +52,12 @@ enum Series {
 
 impl Series {
     fn of(backup: &Backup) -> Option<Series> {
-        let series = if is_scheduled(&backup.metadata) { Series::OfVolume } else { Series::OfServer };
-        is_automatic(&backup.metadata).then(|| series(backup.volume_id.clone()))
+        Series::marked(&backup.volume_id, &backup.metadata)
+    }
+
+    fn marked(volume: &str, backup: &Attributes) -> Option<Series> {
+        let series = if is_scheduled(backup) { Series::OfVolume } else { Series::OfServer };
+        is_automatic(backup).then(|| series(volume.into()))
     }
 }
 
@@ -90,6 +95,8 @@ struct Forecast {
     /// The backup quotas that have a limit.
     quotas: Vec<Usage>,
     sizes: BTreeMap<String, i64>,
+    /// The IDs of the volumes, the oldest first.
+    by_age: Vec<String>,
     backups: Vec<Backup>,
     kept: BTreeMap<Series, i64>,
     /// The count and the size of backups that are in neither of the above.
@@ -104,6 +111,7 @@ impl Forecast {
         let mut forecast = Forecast {
             quotas,
             sizes: BTreeMap::new(),
+            by_age: Vec::new(),
             backups: Vec::new(),
             kept: BTreeMap::new(),
             added: Vec::new(),
@@ -114,20 +122,30 @@ impl Forecast {
 
         forecast.backups = Select::<Backup>::new().equal("project_id", project).all(db).await?;
         let types = Select::<VolumeType>::new().all(db).await?;
-        for volume in Select::<Volume>::new().equal("project_id", project).all(db).await? {
+        let volumes = Select::<Volume>::new().equal("project_id", project).order("created_at, id".into());
+        for volume in volumes.all(db).await? {
             let of_type =
                 || types.iter().find(|kind| kind.id == volume.volume_type_id)?.spec(SCHEDULE_OF_TYPE);
             if let Some(Ok(kept)) = schedule_of(&volume.metadata).or_else(of_type).map(most_kept) {
                 forecast.kept.insert(Series::OfVolume(volume.id.clone()), kept);
             }
+            forecast.by_age.push(volume.id.clone());
             forecast.sizes.insert(volume.id, volume.size);
         }
         Ok(forecast)
     }
 
+    fn has(&self, series: &Series) -> bool {
+        self.kept.get(series) > Some(&0)
+    }
+
+    /// The backups that no schedule will delete.
+    fn lasting(&self) -> impl Iterator<Item = &Backup> {
+        self.backups.iter().filter(|backup| !Series::of(backup).is_some_and(|it| self.has(&it)))
+    }
+
     fn needs(&self, quota: &Usage) -> i64 {
-        let expires = |backup: &Backup| Series::of(backup).is_some_and(|it| self.kept.get(&it) > Some(&0));
-        let lasting = self.backups.iter().filter(|backup| !expires(backup)).map(|backup| (1, backup.size));
+        let lasting = self.lasting().map(|backup| (1, backup.size));
         let scheduled = self.kept.iter().filter_map(|(series, kept)| {
             let (Series::OfVolume(volume) | Series::OfServer(volume)) = series;
             Some((*kept, *self.sizes.get(volume)?))
@@ -135,6 +153,54 @@ impl Forecast {
 
         let all = lasting.chain(scheduled).chain(self.added.iter().copied());
         all.map(|(count, size)| count.saturating_mul(cost(quota, size))).fold(0, i64::saturating_add)
+    }
+
+    /// Leaves out the schedules that do not fit. Older volumes come first, because a schedule that was set has been
+    /// checked, and one that was inherited usually comes with a new volume.
+    fn fitting(&self) -> Forecast {
+        let taken = |quota: &Usage| self.lasting().map(|backup| cost(quota, backup.size)).sum::<i64>();
+        let mut free: Vec<i64> = self.quotas.iter().map(|quota| quota.limit - taken(quota)).collect();
+        let mut kept = BTreeMap::new();
+
+        for volume in &self.by_age {
+            for series in [Series::OfVolume(volume.clone()), Series::OfServer(volume.clone())] {
+                let Some(&count) = self.kept.get(&series).filter(|count| **count > 0) else { continue };
+                let needs =
+                    self.quotas.iter().map(|quota| count.saturating_mul(cost(quota, self.sizes[volume])));
+                let rest: Vec<i64> =
+                    free.iter().zip(needs).map(|(free, needs)| free.saturating_sub(needs)).collect();
+                if rest.iter().all(|rest| *rest >= 0) {
+                    free = rest;
+                    kept.insert(series, count);
+                }
+            }
+        }
+        Forecast { kept, ..self.clone() }
+    }
+
+    /// Fails if one of these schedules does not fit.
+    fn check_series(&self, mut series: impl Iterator<Item = Series>) -> Result<()> {
+        let fitting = self.fitting();
+        if series.all(|it| fitting.has(&it)) { Ok(()) } else { self.check_within(|quota| quota.limit) }
+    }
+
+    /// Refuses a backup that would exceed a quota, or take what the schedules will need.
+    fn check_spare(&self, size: i64) -> Result<()> {
+        for quota in &self.quotas {
+            let asked = cost(quota, size);
+            if quota.used + asked > quota.limit {
+                return Err(cinder(&[Excess { usage: quota.clone(), asked }]));
+            }
+            if asked > quota.limit - self.needs(quota) {
+                let message = format!(
+                    "The project's backup schedules need the rest of its quota of {} {}. Delete a backup, shorten a \
+                     schedule, or ask an administrator to raise the quota.",
+                    quota.limit, quota.name
+                );
+                return Err(Error::OverQuota { status: StatusCode::PAYLOAD_TOO_LARGE, message });
+            }
+        }
+        Ok(())
     }
 
     /// Refuses a change that would exceed a quota. Schedules that already do can still be shortened.
@@ -281,13 +347,14 @@ impl Volumes {
         checked.map_err(|error| name_origin(error, metadata))
     }
 
-    /// Says so if the volume has a schedule, and its project's schedules will exceed a quota.
+    /// Says so if the volume has a schedule that does not fit a quota.
     pub(crate) async fn quota_warning(&self, volume: &Volume) -> Result<Option<String>> {
         let kind = VolumeType::get(&mut *self.db.read().await?, &volume.volume_type_id).await?;
         if schedule_in_effect(&volume.metadata, kind.as_ref()).is_none() {
             return Ok(None);
         }
-        let checked = self.forecast(&volume.project_id).await?.check_within(|quota| quota.limit);
+        let series = std::iter::once(Series::OfVolume(volume.id.clone()));
+        let checked = self.forecast(&volume.project_id).await?.check_series(series);
         Ok(checked.err().map(|error| name_origin(error, &volume.metadata).to_string()))
     }
 
@@ -295,7 +362,7 @@ impl Volumes {
         let kept = most_kept(&server.schedule)?;
         let current = self.forecast(project).await?;
         if server.is_set {
-            return current.check_within(|quota| quota.limit);
+            return current.check_series(server.volumes.into_iter().map(Series::OfServer));
         }
         current.check(|forecast| {
             forecast.kept.extend(server.volumes.into_iter().map(|id| (Series::OfServer(id), kept)));
@@ -308,22 +375,15 @@ impl Volumes {
         if project.is_empty() {
             return Ok(());
         }
-        let forecast = self.forecast(project).await?;
-        for quota in &forecast.quotas {
-            let asked = cost(quota, size);
-            if quota.used + asked > quota.limit {
-                return Err(cinder(&[Excess { usage: quota.clone(), asked }]));
-            }
-            // Schedules that can never fit reserve nothing.
-            if (0..asked).contains(&(quota.limit - forecast.needs(quota))) {
-                let message = format!(
-                    "The project's backup schedules need the rest of its quota of {} {}. Delete a backup, shorten a \
-                     schedule, or ask an administrator to raise the quota.",
-                    quota.limit, quota.name
-                );
-                return Err(Error::OverQuota { status: StatusCode::PAYLOAD_TOO_LARGE, message });
-            }
-        }
-        Ok(())
+        self.forecast(project).await?.fitting().check_spare(size)
+    }
+
+    /// Keeps a schedule that does not fit from taking what the others need. `backup` is the new backup's metadata.
+    pub(crate) async fn check_share(&self, volume: &Volume, backup: &Attributes, size: i64) -> Result<()> {
+        let Some(series) = Series::marked(&volume.id, backup) else { return Ok(()) };
+        let forecast = self.forecast(&volume.project_id).await?;
+        let fitting = forecast.fitting();
+        let is_excess = forecast.has(&series) && !fitting.has(&series);
+        if is_excess && !fitting.kept.is_empty() { fitting.check_spare(size) } else { Ok(()) }
     }
 }

@@ -147,7 +147,8 @@ impl Volumes {
             metadata: [(SCHEDULED.to_owned(), Value::from("true"))].into_iter().collect(),
             ..NewBackup::default()
         };
-        match self.back_up(&who, (volume, None), new).await {
+        let spare_quota = self.check_share(volume, &new.metadata, volume.size).await;
+        match self.begin_backup(&who, (volume, None), new, spare_quota).await {
             // After a conflict, another process has started this backup.
             Ok(_) | Err(Error::Conflict(_)) => check_last(&backups),
             Err(error) => {

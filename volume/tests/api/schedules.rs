@@ -7,7 +7,7 @@ use kodiak_service::db::execute;
 use kodiak_service::testing::{on_each_database, until};
 use serde_json::{Value, json};
 
-use crate::cloud::{ADMIN, ALICE, Cloud, on_each_cloud};
+use crate::cloud::{ADMIN, ALICE, COMPUTE, Cloud, on_each_cloud};
 
 async fn backups(cloud: &Cloud) -> Vec<Value> {
     cloud.get("/v3/backups/detail", ALICE).await.body["backups"].as_array().unwrap().clone()
@@ -139,6 +139,56 @@ async fn a_schedule_that_fills_the_quota_keeps_working() {
             let third = json!({ "backup": { "volume_id": volume, "metadata": metadata } });
             assert_eq!(cloud.post("/v3/backups", ALICE, third).await.status, 413);
         }
+        cloud.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_inherited_schedule_that_does_not_fit_leaves_the_others_their_quota() {
+    on_each_database(async |db| {
+        keep_clear_of_midnight().await;
+        let mut cloud = Cloud::new(db.clone()).await;
+        let source = cloud.make(ALICE, "volumes", json!({ "size": 1, "metadata": { KEY: "daily=9" } })).await;
+        let backup = cloud.make(ALICE, "backups", json!({ "volume_id": source })).await;
+        assert_eq!(set(&cloud, &source, json!({ KEY: "daily=3" })).await, 200);
+        set_quota(&cloud, json!({ "backups": 5 })).await;
+        let restored = cloud.make(ALICE, "volumes", json!({ "size": 1, "backup_id": backup })).await;
+        for (volume, warns) in [(&source, false), (&restored, true)] {
+            let shown = cloud.get(&format!("/v3/volumes/{volume}/protection"), ALICE).await;
+            assert_eq!(shown.body.to_string().contains("does not fit"), warns, "{shown:?}");
+        }
+
+        let mut seen = Vec::new();
+        for day in 0..5 {
+            let folder = cloud.folder.clone();
+            cloud.end().await;
+            let mut write = db.write().await.unwrap();
+            let a_day_passes = "UPDATE volume_backups SET created_at = created_at - 86400000000";
+            execute(&mut write, a_day_passes, Vec::new()).await.unwrap();
+            write.commit().await.unwrap();
+
+            cloud = Cloud::over(db.clone(), folder, None).await;
+            let is_new =
+                |it: &Value| it["volume_id"] == source && it["id"] != backup && !seen.contains(&it["id"]);
+            let is_done = |all: &Vec<Value>| {
+                all.iter().any(is_new)
+                    && all.iter().any(|it| it["volume_id"] == restored)
+                    && all.iter().all(|it| it["status"] == "available")
+            };
+            let all = until(|| backups(&cloud), is_done).await;
+            assert_eq!(all.iter().filter(|it| it["volume_id"] == restored).count(), 1, "day {day}");
+            seen.extend(all.iter().map(|it| it["id"].clone()));
+
+            for (token, metadata) in [(ALICE, json!({})), (COMPUTE, json!({ "scheduled": "true" }))] {
+                let another = json!({ "backup": { "volume_id": restored, "metadata": metadata } });
+                assert_eq!(cloud.post("/v3/backups", token, another).await.status, 413, "day {day}");
+            }
+        }
+
+        let messages = async || cloud.get("/v3/messages", ALICE).await.body["messages"].clone();
+        let stopped = until(messages, |all| !all[0].is_null()).await;
+        assert!(stopped[0]["resource_uuid"] == restored && stopped[1].is_null(), "{stopped}");
         cloud.end().await;
     })
     .await;
