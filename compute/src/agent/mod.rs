@@ -82,6 +82,17 @@ impl RunCommand {
         }
     }
 
+    /// Makes a start fail if the host has lost the local root disk, unless `task` is one that creates that disk.
+    pub fn during(mut self, task: Option<TaskState>, server: &Server) -> RunCommand {
+        // After a failed build, shelve or unshelve, a new disk loses nothing.
+        let has_data = server.launched_at.is_some() && server.details.shelved_image.is_none();
+        let creates_disk = matches!(task, Some(TaskState::Rebuilding | TaskState::Unshelving));
+        if let Some(root) = &mut self.guest.root {
+            root.must_exist = has_data && !creates_disk;
+        }
+        self
+    }
+
     /// The outcome on a lost host. A guest that its server no longer needs counts as destroyed, because the reconciler
     /// removes it when the host returns.
     async fn outcome_without_host(&self, agent: &Agent) -> Result<Outcome> {

@@ -154,10 +154,30 @@ impl Operation<'_> {
         Ok(())
     }
 
+    /// A guest on a new disk would look healthy, and its backups would replace those that have the data.
+    async fn refuse_lost_root(&self) -> Result<()> {
+        let Some(root) = self.guest.root.as_ref().filter(|root| root.must_exist) else { return Ok(()) };
+        let files = self.files();
+        let generation = root.generation;
+        let has_root = match self.hypervisor.is_real() {
+            true => blocking(move || disks::has_root(&files, generation)).await?,
+            false => self.hypervisor.records.has_domain(&self.guest.id),
+        };
+        if has_root {
+            return Ok(());
+        }
+        Err(Error::Conflict(
+            "The server's host has lost its root disk. If a resize or migration is unconfirmed, revert it. \
+             Otherwise roll the server back to a snapshot or backup, or rebuild it."
+                .into(),
+        ))
+    }
+
     async fn prepare(&self) -> Result<()> {
         let (hypervisor, guest) = (self.hypervisor, self.guest);
         // This also validates the device names, which become file names.
         self.domain_xml()?;
+        self.refuse_lost_root().await?;
         if !hypervisor.records.has_domain(&guest.id) {
             self.record(LastPower::Off).await?;
         }

@@ -168,6 +168,23 @@ pub fn prepare_empty(files: &Files, guest: &Guest) -> Result<()> {
     Ok(())
 }
 
+/// Whether there is a root disk of this generation, or an older one that an interrupted rebuild has yet to replace.
+pub fn has_root(files: &Files, generation: i64) -> Result<bool> {
+    let folder = files.disks();
+    if !exists(&folder)? {
+        return Ok(false);
+    }
+
+    for entry in fs::read_dir(&folder).map_err(from_io("list", &folder))? {
+        let file = entry.map_err(from_io("list", &folder))?.file_name();
+        let number = file.to_str().and_then(|file| file.split_once(".root.")?.0.parse::<i64>().ok());
+        if number.is_some_and(|number| number <= generation) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Creates the disks that are missing, grows those that are too small, and removes those of other generations.
 pub fn prepare(files: &Files, guest: &Guest) -> Result<()> {
     // A new root disk gets new UEFI variables. The old ones may lack the keys for Secure Boot.
@@ -343,6 +360,22 @@ pub fn exists(path: &Path) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_root_disk_of_this_or_an_earlier_generation_counts() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = Files(folder.path().into());
+        assert!(!has_root(&files, 2).unwrap());
+
+        fs::create_dir(files.disks()).unwrap();
+        for (generation, name, counts) in
+            [(2, "vdb.raw", false), (3, ROOT, false), (2, ROOT, true), (1, ROOT, true), (2, "root.raw", true)]
+        {
+            fs::write(files.disk(generation, name), "").unwrap();
+            assert_eq!(has_root(&files, 2).unwrap(), counts, "{generation}.{name}");
+            fs::remove_file(files.disk(generation, name)).unwrap();
+        }
+    }
 
     #[test]
     fn the_ephemeral_disk_of_any_generation_outlasts_the_local_root_disk() {

@@ -284,7 +284,6 @@ async fn drive(db: &mut Write, queue: &Queue, server: &mut Server, mut pending: 
 
 /// Takes the action's next step: applies it, enqueues its job, or ends the action if there is none.
 async fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mut Action) -> Result<()> {
-    let ticket = Ticket { server: server.id.clone(), action: action.id.clone(), job: action.progress.jobs };
     let Some(step) = action.progress.steps.pop_front() else {
         (action.pending, action.progress.rollback) = (false, Vec::new());
         return close_failed_migration(db, server, action).await;
@@ -324,7 +323,7 @@ async fn advance(db: &mut Write, queue: &Queue, server: &mut Server, action: &mu
         // A guest that is about to be destroyed is not asked to release a device, which it may never do.
         Step::Guest(Command::SyncDevices) if action.progress.abandoned => None,
         _ => {
-            let job = enqueue(db, queue, server, ticket, step.job())?;
+            let job = enqueue(db, queue, server, action, step.job())?;
             if job.is_none() {
                 fail(action, Failure::new("The server has no host."), true);
             }
@@ -343,9 +342,10 @@ fn enqueue(
     db: &mut Write,
     queue: &Queue,
     server: &Server,
-    ticket: Ticket,
+    action: &Action,
     step: &Step,
 ) -> Result<Option<String>> {
+    let ticket = Ticket { server: server.id.clone(), action: action.id.clone(), job: action.progress.jobs };
     let (host, command) = match step {
         Step::Schedule => return queue.cast(db, scheduler::TOPIC, &Schedule { ticket }).map(Some),
         Step::Conductor(work) => {
@@ -355,8 +355,8 @@ fn enqueue(
         Step::OtherHost(command) => (server.second_host(), command),
         _ => return Err(Error::internal("a step that is not a job was tried")),
     };
-    host.map(|host| queue.cast(db, &agent::topic(host), &RunCommand::new(ticket, server, command)))
-        .transpose()
+    let job = RunCommand::new(ticket, server, command).during(action.task_state, server);
+    host.map(|host| queue.cast(db, &agent::topic(host), &job)).transpose()
 }
 
 /// Records the failure of an action that has ended in its migration, unless the migration can still succeed.

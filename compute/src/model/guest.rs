@@ -109,6 +109,9 @@ pub struct RootDisk {
     /// This generation comes from a rollback, which replaces only the root disk.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_ephemeral: bool,
+    /// The host has had a root disk of this server. If it has none now, it must not create one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub must_exist: bool,
 }
 
 /// An empty local disk: a flavor's ephemeral or swap disk.

@@ -438,6 +438,7 @@ impl Server {
                 generation,
                 keeps_nvram: details.keeps_nvram,
                 keeps_ephemeral: details.keeps_ephemeral,
+                must_exist: false,
             }),
             blank_disks: details.blank_disks(),
             volumes: details.volumes.iter().filter_map(VolumeMapping::disk).collect(),

@@ -166,7 +166,8 @@ async fn a_repeated_create_returns_the_first_server() {
 #[tokio::test]
 async fn the_reconciler_follows_a_guest_that_stopped_and_restarts_one_that_was_lost() {
     on_each_cloud(async |cloud| {
-        let (stopped, lost) = (cloud.boot(json!({})).await, cloud.boot(json!({})).await);
+        let stopped = cloud.boot(json!({})).await;
+        let lost = cloud.boot(json!({ "metadata": { "HA_Enabled": "True" } })).await;
         let hypervisor = cloud.hypervisor("local");
         for (id, command) in [(&stopped, Command::Stop { timeout_seconds: 0 }), (&lost, Command::Destroy)] {
             hypervisor.execute(&cloud.settled(id).await.guest(false), &command).await.unwrap();
@@ -175,6 +176,31 @@ async fn the_reconciler_follows_a_guest_that_stopped_and_restarts_one_that_was_l
         assert_eq!(cloud.settled(&stopped).await.vm_state, VmState::Stopped);
         let server = cloud.settled(&lost).await;
         assert_eq!(hypervisor.power_states().await.unwrap()[&server.id], PowerState::Running);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_that_lost_its_local_root_disk_gets_a_new_one_only_from_a_rebuild() {
+    on_cloud(async |cloud| {
+        let id = cloud.boot(json!({})).await;
+        let hypervisor = cloud.hypervisor("local");
+        hypervisor.execute(&cloud.settled(&id).await.guest(false), &Command::Destroy).await.unwrap();
+
+        cloud.compare_local_guests().await;
+
+        assert_eq!(cloud.settled(&id).await.vm_state, VmState::Error);
+        let fault = cloud.show(&id).await["fault"]["message"].to_string();
+        assert!(fault.contains("lost its root disk"), "{fault}");
+        for (action, state) in [
+            (json!({ "reboot": { "type": "HARD" } }), VmState::Error),
+            (json!({ "os-stop": null }), VmState::Stopped),
+            (json!({ "os-start": null }), VmState::Stopped),
+            (json!({ "rebuild": { "imageRef": cloud.image } }), VmState::Stopped),
+            (json!({ "os-start": null }), VmState::Active),
+        ] {
+            assert_eq!(cloud.act(&id, action.clone()).await.vm_state, state, "{action}");
+        }
     })
     .await;
 }

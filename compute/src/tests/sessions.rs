@@ -88,8 +88,9 @@ async fn a_host_fails_over_to_another_conductor() {
 async fn changes_of_power_state_are_reported_during_a_session_and_after_it() {
     on_hosts(&["h1"], async |cloud| {
         let mut servers = Vec::new();
-        for _ in 0..3 {
-            servers.push(cloud.settled(&cloud.boot_on("h1", json!({})).await).await);
+        // The third loses its files, so it can restart only from a root volume.
+        for fields in [json!({}), json!({}), json!({ "metadata": { "HA_Enabled": "True" } })] {
+            servers.push(cloud.settled(&cloud.boot_on("h1", fields).await).await);
         }
         let (hypervisor, stop) = (cloud.hypervisor("h1"), Command::Stop { timeout_seconds: 0 });
         hypervisor.execute(&servers[0].guest(false), &stop).await.unwrap();

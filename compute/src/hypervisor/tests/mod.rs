@@ -35,6 +35,7 @@ fn guest() -> Guest {
             generation: 1,
             keeps_nvram: false,
             keeps_ephemeral: false,
+            must_exist: false,
         }),
         blank_disks: Vec::new(),
         volumes: Vec::new(),

@@ -35,12 +35,16 @@ async fn a_migration_cannot_end_on_a_host_that_has_lost_the_disks() {
         {
             let (cloud, id) = (&lab.cloud, lab.cloud.boot_on("h1", json!({})).await);
             lab.wipe(wiped, &admin(cloud, &id, json!({ "migrate": { "host": "h2" } })).await).await;
-            // The second time, the reconciler has restarted a lost guest on new disks.
-            for _ in 0..2 {
-                assert_eq!(admin(cloud, &id, json!({ refused: null })).await.vm_state, VmState::Resized);
-                lab.heal(&id).await;
-                assert!(lab.copies(&id).await.contains_key(kept), "{refused}");
-            }
+            assert_eq!(admin(cloud, &id, json!({ refused: null })).await.vm_state, VmState::Resized);
+
+            // The reconciler cannot restart a guest that the target has lost.
+            lab.heal(&id).await;
+            let state = if wiped == "h2" { VmState::Error } else { VmState::Resized };
+            request(cloud, &id, json!({ refused: null })).await;
+            assert_eq!(cloud.settled(&id).await.vm_state, state);
+            lab.heal(&id).await;
+            assert_eq!(Vec::from_iter(lab.copies(&id).await.into_keys()), [kept], "{refused}");
+
             assert_eq!(admin(cloud, &id, json!({ other: null })).await.vm_state, VmState::Active);
             assert_eq!(Vec::from_iter(lab.copies(&id).await), [(kept, PowerState::Running)]);
         }
