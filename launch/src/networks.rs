@@ -13,6 +13,7 @@ const DEFAULT_CIDR: &str = "10.0.0.0/24";
 /// Marks a network that was created here.
 const DEFAULT_DESCRIPTION: &str = "The project's default network";
 const ROUTER_INTERFACE: &str = "network:router_interface";
+const ETHERNET_MTU: u32 = 1500;
 
 /// The network of a new server.
 #[derive(Clone, Debug)]
@@ -41,11 +42,22 @@ pub(crate) struct Network {
     /// OpenStack's Neutron lacks this.
     #[serde(default, rename = "kodiak:shared_overlay")]
     shared_overlay: bool,
+    mtu: Option<u32>,
 }
 
 impl Network {
     pub fn is_shared_overlay(&self) -> bool {
-        self.shared_overlay || (self.shared && matches!(self.kind.as_deref(), Some("geneve" | "vxlan")))
+        self.shared && self.is_overlay()
+    }
+
+    /// Whether only a router leads into it.
+    pub fn is_overlay(&self) -> bool {
+        match self.kind.as_deref() {
+            Some(kind) => matches!(kind, "geneve" | "vxlan"),
+            None if self.shared => self.shared_overlay,
+            // A member sees neither the type nor a mark, but the tunnel's header lowers the MTU.
+            None => self.mtu.is_some_and(|mtu| mtu < ETHERNET_MTU),
+        }
     }
 }
 

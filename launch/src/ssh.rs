@@ -54,6 +54,14 @@ fn unrouted_network(name: &str) -> Error {
     Error::new(StatusCode::UNPROCESSABLE_ENTITY, message)
 }
 
+fn isolated_network(name: &str) -> Error {
+    let message = format!(
+        "ssh cannot reach a server on the network {name}, because this cloud has no routers. \
+         Choose a flat network, or use the server's console."
+    );
+    Error::new(StatusCode::UNPROCESSABLE_ENTITY, message)
+}
+
 /// The login user that an image's `os_admin_user` and `os_distro` imply.
 pub(crate) fn image_user<'a>(admin_user: Option<&'a str>, distro: Option<&'a str>) -> Option<&'a str> {
     const NAMED_AFTER_DISTRO: [&str; 6] = ["alpine", "cirros", "debian", "fedora", "rocky", "ubuntu"];
@@ -159,7 +167,8 @@ impl Cloud {
 
     /// Adds the security group, router and floating IP that a server lacks. It waits for a new server's port.
     ///
-    /// It adds no router to a shared network. If one is needed there, the error has the status 422.
+    /// It adds no router to a shared network. If one is needed there, or in a cloud without routers, the error has the
+    /// status 422.
     pub async fn allow_ssh(&self, server: &str) -> Result<()> {
         let mut port = self.first_port(server).await?;
         let network = self.network(&port.network_id).await?;
@@ -185,6 +194,9 @@ impl Cloud {
         };
         match assigned {
             Err(error) if error.status == StatusCode::NOT_FOUND && self.is_direct(&port).await? => Ok(()),
+            Err(error) if error.status == StatusCode::NOT_FOUND && !self.has_routers().await? => {
+                Err(isolated_network(&network.named.name))
+            }
             Err(error) if error.status == StatusCode::NOT_FOUND && network.is_shared_overlay() => {
                 Err(unrouted_network(&network.named.name))
             }
@@ -214,7 +226,7 @@ impl Cloud {
         if network.is_external {
             return Ok(!port.fixed_ips.first().is_some_and(|fixed| is_internal(fixed.ip_address)));
         }
-        Ok(!network.is_shared_overlay() && (network.shared || !self.has_routers().await?))
+        Ok(!network.is_overlay() && (network.shared || !self.has_routers().await?))
     }
 
     /// Refuses the built-in external network. Even with a LAN, its servers get internal addresses.

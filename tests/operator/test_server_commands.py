@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import shutil
 import struct
 import subprocess
 
@@ -320,3 +321,49 @@ def test_a_shared_overlay_network_has_a_login_only_with_a_router(new_node, tmp_p
     router = neutron.create("/routers", router={"external_gateway_info": {"network_id": public["id"]}})["id"]
     neutron("PUT", f"/routers/{router}/add_router_interface", json={"subnet_id": subnet})
     assert "To log in" in member.text(f"{launch} db")
+
+
+@pytest.mark.long
+def test_without_routers_only_a_flat_network_has_a_login(new_node, tmp_path):
+    node = new_node().up("--devices", 1, "--services", "image,volume,compute")
+    node.configure("network", listen="127.0.0.1:0", drivers=["linuxbridge"]).configure("host", backend="linuxbridge")
+    node.configure("network.physical_networks.lab", mtu=1500)
+    node.configure("compute.hypervisor", driver="test").restart()
+    neutron = Api(node.endpoints()["network"] + "/v2.0", {"X-Auth-Token": node.admin_token()})
+    run("ssh-keygen", "-t", "ed25519", "-N", "", "-f", tmp_path / "key")
+    launch = f"launch --key {tmp_path}/key.pub disk"
+    member = Member(node)
+
+    done = member.run(f"{launch} web")
+    assert (done.returncode, done.stdout) == (0, "web is running.\n")
+    assert "this cloud has no routers" in done.stderr
+
+    flat = {"provider:network_type": "flat", "provider:physical_network": "lab"}
+    network = neutron.create("/networks", network={"name": "lab", "project_id": member.project} | flat)["id"]
+    subnet = {"network_id": network, "project_id": member.project, "cidr": "10.9.0.0/24", "ip_version": 4}
+    neutron.create("/subnets", subnet=subnet)
+    assert "To log in" in member.text(f"{launch} db --network lab")
+
+
+@pytest.mark.long
+def test_a_server_that_lost_its_root_disk_says_so_until_it_is_rolled_back(new_node):
+    node = start(new_node(), "--devices", 1)
+    member = Member(node)
+    web = member.launch("disk web --root-disk local")
+    member.text("server snapshot web first")
+    node.stop()
+    shutil.rmtree(node.folder / "servers" / web)
+
+    admin = nova(node.up(), node.admin_token())
+
+    wait_until("web fails", lambda: admin("GET", f"/servers/{web}").json()["server"]["status"] == "ERROR")
+    member.variables["OS_AUTH_URL"] = node.keystone(node.admin_token()).url
+    assert "lost its root disk" in member.text("server show web")
+    assert "lost its root disk" in member.error("server reboot --hard web")
+    assert member.json("server rollback web first --yes")["status"] == "ACTIVE"
+
+
+@pytest.mark.long
+def test_up_points_to_launch(new_node):
+    node = new_node().up("--devices", 1)
+    wait_until("it says so", lambda: f" launch --data {node.folder} debian web" in node.log_text())

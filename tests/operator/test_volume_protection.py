@@ -224,6 +224,22 @@ def test_a_member_moves_an_attached_volume_into_the_store(new_node):
 
 
 @pytest.mark.long
+def test_down_names_an_export_that_has_a_client_and_stops_it_later(new_node):
+    node = new_node().up("--services", "volume", "--devices", 1)
+    cinder = volume_api(node)
+    volume = create(cinder, "volume", size=1)
+    _, url = attach(cinder, volume)
+
+    with socket.socket(socket.AF_UNIX) as client:
+        client.connect(url.partition("socket=")[2])
+        assert client.recv(8) == b"NBDMAGIC"
+        assert f"the export of volume {volume} keeps running" in node.cli("down").stderr
+
+    assert "keeps running" not in node.cli("down").stderr
+    assert run("qemu-img", "info", url, check=False).returncode != 0
+
+
+@pytest.mark.long
 def test_a_move_that_does_not_fit_leaves_the_volume_attached(new_node, disk, root):
     cinder = volume_api(new_node().up("--services", "volume", "--device", disk("small", 48)))
     volume = create(cinder, "volume", size=1)
