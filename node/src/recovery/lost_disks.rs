@@ -24,7 +24,7 @@ pub fn report(settings: &Settings) -> Result<()> {
         Ok(servers) if servers.is_empty() => {}
         Ok(servers) => complain(format_args!(
             "Warning: these servers have lost their local disks:\n  {}\n\
-             They get new disks without their data. Once the node is up, restore each with `kodiak server rollback`.\n\
+             Those without a root disk do not start. Once the node is up, restore each with `kodiak server rollback`.\n\
              If you still have their folders, copy them to {} before you start the node.",
             servers.join("\n  "),
             compute.hypervisor.folder.display()
