@@ -12,6 +12,7 @@ GUIDE_LIMIT = 12 * 1024
 #: Pages for look-up, which are as long as their subject.
 REFERENCE = {
     "benchmarks.md",
+    "commands.md",
     "compatibility.md",
     "configuration.md",
     "metrics.md",
