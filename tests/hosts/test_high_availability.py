@@ -134,9 +134,11 @@ def test_a_guest_that_was_cut_off_writes_nothing_when_it_returns(cloud, guest):
 def unreachable(cloud):
     for machine in cloud.hosts.values():
         machine.block_database()
-    yield
-    for machine in cloud.hosts.values():
-        machine.unblock_database()
+    try:
+        yield
+    finally:
+        for machine in cloud.hosts.values():
+            machine.unblock_database()
 
 
 @contextlib.contextmanager

@@ -37,18 +37,18 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 use tokio::sync::{Mutex as Turn, Notify};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
 use super::changes::{Change, Changes, Patch};
-use super::delta::{self, Deltas, Place};
+use super::delta::{Deltas, Place};
 use super::flush::Stage;
 use super::journal::{Journal, Position};
 use super::left::Left;
 use super::log::Log;
+use super::places::Places;
 use super::store::Chunk;
 use super::{Chunks, OWN, Random, Written, reader, store};
 use crate::error::{Error, Result};
@@ -60,10 +60,6 @@ const OLD: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(5);
 /// How long the flush of a bulk transfer waits for a fold before it uses the journal.
 const BULK_WAIT: Duration = Duration::from_secs(3);
-/// Positions whose chunks are looked up at once, …
-const PAGE: u64 = 256;
-/// … and how often that is remembered.
-const PAGES: usize = 1024;
 
 /// Something that is read and written at any place, by one process at a time: whoever opens it last. It is in the cloud's own
 /// store, and not sealed.
@@ -100,8 +96,7 @@ pub(super) struct Disk {
     refusal: Mutex<Option<(Instant, &'static str)>>,
     /// One flush to the store after the other. A manifest that is only used by it, until one fails.
     pub stage: Turn<Option<Stage>>,
-    /// Which chunks the store has, a page each.
-    places: Cache<u64, Arc<[Place]>>,
+    pub places: Places,
     /// Whether a disk that dies takes what the database says of this and the log.
     is_beside: bool,
     /// Where there may be a log, …
@@ -118,8 +113,6 @@ pub(super) struct Disk {
     is_urgent: AtomicBool,
     /// The position at which background merges continue.
     pub next_merge: AtomicU64,
-    /// Lets the requests that miss the same page share one query.
-    looking_up: Turn<()>,
 }
 
 impl Editor {
@@ -184,6 +177,8 @@ async fn flush_in_time(disk: Arc<Disk>) {
         if let Err(error) = disk.settle().await {
             tracing::warn!(%error, "failed to flush volume writes to the object store; will retry");
             sleep(PAUSE).await;
+        } else if let Err(error) = disk.reload_places().await {
+            tracing::debug!(%error, "failed to reload a volume's chunk map; will retry");
         }
     }
 }
@@ -267,7 +262,6 @@ impl Disk {
             parent: None,
             is_urgent: AtomicBool::new(false),
             next_merge: AtomicU64::new(0),
-            looking_up: Turn::new(()),
             chunks,
             id: id.to_owned(),
             name,
@@ -279,7 +273,7 @@ impl Disk {
             fails: AtomicBool::new(false),
             refusal: Mutex::default(),
             stage: Turn::new(None),
-            places: Cache::new(PAGES),
+            places: Places::default(),
             is_beside: false,
             logs: None,
             log: OnceLock::new(),
@@ -384,7 +378,7 @@ impl Disk {
         self.log.get().is_some() && !self.may_stay_in_log()
     }
 
-    fn fold_soon(&self) {
+    pub fn fold_soon(&self) {
         self.is_urgent.store(true, Ordering::Relaxed);
         self.much.notify_one();
     }
@@ -485,40 +479,6 @@ impl Disk {
         }
         // It was the last one before everything grew.
         Ok(padded(&bytes, within.end)[within.clone()].to_vec().into())
-    }
-
-    /// What the store has at a position. None: a flush has ended since there had been so many, so it may be
-    /// another one by now.
-    pub async fn stored(&self, position: u64, flushes: u64) -> Result<Option<Place>> {
-        let page = position / PAGE;
-        let places = match self.places.get(&page) {
-            Some(places) => places,
-            None => {
-                let _turn = self.looking_up.lock().await;
-                let places = match self.places.get(&page) {
-                    Some(places) => places,
-                    None => self.look_up(page).await?,
-                };
-                let changes = self.changes.lock();
-                if changes.flushes() != flushes {
-                    return Ok(None);
-                }
-                self.places.insert(page, places.clone());
-                places
-            }
-        };
-        let place = usize::try_from(position % PAGE).map_err(Error::internal)?;
-        Ok(Some(places[place].clone()))
-    }
-
-    async fn look_up(&self, page: u64) -> Result<Arc<[Place]>> {
-        let positions = page * PAGE..(page + 1) * PAGE;
-        Ok(delta::places(&mut *self.chunks.0.db.read().await?, &self.id, positions).await?.into())
-    }
-
-    /// Other chunks are at these positions now. Nothing else is looked up meanwhile: `changes` is locked.
-    pub fn forget_places(&self, _: &Changes, positions: impl Iterator<Item = u64>) {
-        positions.for_each(|position| drop(self.places.remove(&(position / PAGE))));
     }
 }
 

@@ -272,6 +272,26 @@ async fn a_flush_goes_to_the_store_unless_that_is_no_safer_than_the_log() {
 }
 
 #[tokio::test]
+async fn a_background_fold_does_not_make_reads_depend_on_the_database() {
+    on_each_database(async |db| {
+        let (chunks, _objects) = open(&db).await;
+        let editor = edit(&chunks, &make(&db, &chunks).await, None).await.unwrap();
+        editor.write(0, vec![1; CHUNK + 100].into()).await.unwrap();
+        let written = all(&editor).await;
+
+        let disk = editor.disk();
+        disk.fold_soon();
+        until(async || disk.changes.lock().is_empty(), |is_folded| *is_folded).await;
+        until(async || disk.places.forgotten.lock().len(), |pages| *pages == 0).await;
+
+        db.set_suspended(true);
+        assert!(all(&editor).await == written);
+        db.set_suspended(false);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn old_logs_of_what_is_gone_are_deleted() {
     on_each_database(async |db| {
         let ((chunks, _), logs) = (open(&db).await, tempfile::tempdir().unwrap());

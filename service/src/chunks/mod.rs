@@ -63,6 +63,7 @@ mod mounted;
 mod names;
 mod parent;
 mod pins;
+mod places;
 #[cfg(test)]
 mod power_tests;
 mod random;
