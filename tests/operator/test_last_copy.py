@@ -105,6 +105,7 @@ def test_a_cluster_keeps_a_needed_disk_and_node(new_node):
     first.cli("cluster", "watch")
     second.kill()
     fourth = new_node("n4").join(first, "--devices", 1)
+    assert "kodiak node replace n2 n4" in refusal(first, "node", "replace", "n4", "n2")
     first.cli("node", "replace", "n2", "n4")
     fourth.up().cli("cluster", "watch")
     third.kill()

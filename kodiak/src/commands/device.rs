@@ -303,6 +303,7 @@ fn replace_stopped(folder: &Path, settings: &Settings, new: &Slot, force: bool) 
         );
         Departure::of_device(&settings.cluster.node, name).check_from_command(settings, FORCE)?;
     }
+    disks::warn_if_unmounted(&new.path, folder);
     devices::initialize_replacement(folder, settings, new)
 }
 

@@ -5,7 +5,7 @@ pub(super) mod may_stop;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use kodiak_cluster::{Change, ClusterMap, Member, MemberState, change};
 use kodiak_node::config::data;
@@ -159,11 +159,21 @@ fn unlisted_loss(folder: &Path, change: &Change) -> Result<Option<UnlistedLoss>>
 fn checked_replacement(folder: &Path, old: &str, new: &str) -> Result<Change> {
     let mut operator = Operator::open(folder)?;
     operator.refresh()?;
-    let is_dropped = operator.map().members.iter().zip(operator.statuses()).any(|(member, status)| {
-        let works = status.is_ok_and(|status| status.devices.iter().any(|device| !device.failed));
-        member.name == old && !member.devices.is_empty() && !works
-    });
-    if is_dropped {
+    let statuses = operator.statuses();
+    let has_failed = |name: &str| {
+        operator.map().members.iter().zip(&statuses).any(|(member, status)| {
+            let works = status.as_ref().is_ok_and(|it| it.devices.iter().any(|device| !device.failed));
+            member.name == name && !member.devices.is_empty() && !works
+        })
+    };
+
+    let has_started = |name: &str| operator.map().member(name).map(Member::has_started);
+    let is_swapped = has_started(old) == Some(false) && has_started(new) == Some(true) && has_failed(new);
+    ensure!(
+        !is_swapped,
+        "{old} has never run, and {new} is down. Name the old node first: kodiak node replace {new} {old}"
+    );
+    if has_failed(old) {
         Departure::of_node(old).check_from_command(&Settings::load(&folder.join(data::CONFIG))?, FORCE)?;
     }
     if old == new {
