@@ -150,7 +150,14 @@ async fn an_inherited_schedule_that_does_not_fit_leaves_the_others_their_quota()
         keep_clear_of_midnight().await;
         let mut cloud = Cloud::new(db.clone()).await;
         let source = cloud.make(ALICE, "volumes", json!({ "size": 1, "metadata": { KEY: "daily=9" } })).await;
-        let backup = cloud.make(ALICE, "backups", json!({ "volume_id": source })).await;
+
+        // The service's first check of schedules can come late, and then has the volume for a while.
+        let manual = json!({ "backup": { "volume_id": source } });
+        let accepted =
+            until(|| cloud.post("/v3/backups", ALICE, manual.clone()), |it| it.status == 202).await;
+        let backup = accepted.body["backup"]["id"].as_str().unwrap().to_owned();
+        let earlier = until(|| backups(&cloud), |all| all.iter().all(|it| it["status"] == "available")).await;
+
         assert_eq!(set(&cloud, &source, json!({ KEY: "daily=3" })).await, 200);
         set_quota(&cloud, json!({ "backups": 5 })).await;
         let restored = cloud.make(ALICE, "volumes", json!({ "size": 1, "backup_id": backup })).await;
@@ -159,7 +166,7 @@ async fn an_inherited_schedule_that_does_not_fit_leaves_the_others_their_quota()
             assert_eq!(shown.body.to_string().contains("does not fit"), warns, "{shown:?}");
         }
 
-        let mut seen = Vec::new();
+        let mut seen: Vec<Value> = earlier.iter().map(|it| it["id"].clone()).collect();
         for day in 0..5 {
             let folder = cloud.folder.clone();
             cloud.end().await;
