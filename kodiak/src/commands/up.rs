@@ -202,8 +202,8 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
     let served = create_and_serve(folder, lock, &shape, &arguments, bootstrap);
     match first_start.filter(|_| served.is_err()).map(FirstStart::undo) {
         Some(Ok(true)) => complain(format_args!(
-            "The first start failed, so it removed the store that it had just created. Earlier data on the disks is \
-             unchanged. The next start creates a new store."
+            "The first start failed, so it removed the store that it had just created. The next start creates a new \
+             one. Earlier data on the disks is unchanged."
         )),
         Some(Err(error)) => complain(format_args!("Warning: cannot undo the failed first start: {error:#}")),
         Some(Ok(false)) | None => {}
