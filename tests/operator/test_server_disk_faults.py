@@ -126,6 +126,30 @@ def test_a_restored_server_warns_if_its_schedule_does_not_fit(cloud):
 
 
 @pytest.mark.usefixtures("ten_more_backups")
+def test_attaching_an_old_volume_leaves_an_earlier_schedule_its_quota(cloud):
+    old = cloud.new("volume", size=1)
+    first = cloud.launch("store")
+    second = cloud.launch("local")
+    for server in first, second:
+        # Today's backup comes first, so that it blocks no later request.
+        server.schedule_backup()
+        cloud.nova("POST", f"{server.path}/metadata", json={"metadata": {KEY: "daily=6"}})
+
+    cloud.nova.create(f"{second.path}/os-volume_attachments", volumeAttachment={"volumeId": old})
+    second.settle()
+    warned = [["warnings" in server.protection() for server in (first, second)]]
+
+    # A rollback replaces the attachment, as a migration does.
+    root = first.root()["volume_id"]
+    attachments = cloud.ids("attachments", volume_id=root)
+    first.act("kodiak:rollback", image_id=first.snapshot())
+    assert attachments.isdisjoint(cloud.ids("attachments", volume_id=root))
+    warned.append(["warnings" in server.protection() for server in (first, second)])
+
+    assert warned == [[False, True], [False, True]]
+
+
+@pytest.mark.usefixtures("ten_more_backups")
 def test_the_schedule_of_a_volume_type_is_checked_against_the_quota(cloud):
     kind = cloud.cinder.create("/types", volume_type={"name": "kept", "extra_specs": {"backup:schedule": "daily=7"}})
     typed = {"size": 1, "volume_type": "kept"}

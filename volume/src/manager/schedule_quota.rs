@@ -5,12 +5,13 @@
 //!
 //! A request that chooses a schedule or its volume type is refused. A schedule that is only inherited, from a backup or
 //! the default type, blocks no request. Its volume or server shows a warning instead, and it gets only the quota that
-//! the schedules of older volumes leave.
+//! earlier schedules leave.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::{Method, StatusCode};
 use kodiak_service::body::Attributes;
+use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Record, Select, Write};
 use kodiak_service::peer::found;
 use kodiak_service::quota::{Excess, Usage, cinder};
@@ -20,8 +21,8 @@ use serde_json::Value;
 
 use super::{QUOTAS, Volumes};
 use crate::model::{
-    Backup, BackupStatus, COMMON_SCHEDULE, SCHEDULE_OF_TYPE, SERVER_BACKUP, Schedule, Volume, VolumeType,
-    is_scheduled, schedule_of,
+    Attachment, Backup, BackupStatus, COMMON_SCHEDULE, SCHEDULE_OF_TYPE, SERVER_BACKUP, Schedule, Transfer,
+    Volume, VolumeType, is_scheduled, schedule_of,
 };
 
 const COUNT: &str = "backups";
@@ -95,8 +96,9 @@ struct Forecast {
     /// The backup quotas that have a limit.
     quotas: Vec<Usage>,
     sizes: BTreeMap<String, i64>,
-    /// The IDs of the volumes, the oldest first.
-    by_age: Vec<String>,
+    /// When each volume came into the project, or to its server. A schedule that is set later is checked against all
+    /// others, so it needs no time of its own.
+    since: BTreeMap<Series, Timestamp>,
     backups: Vec<Backup>,
     kept: BTreeMap<Series, i64>,
     /// The count and the size of backups that are in neither of the above.
@@ -111,7 +113,7 @@ impl Forecast {
         let mut forecast = Forecast {
             quotas,
             sizes: BTreeMap::new(),
-            by_age: Vec::new(),
+            since: BTreeMap::new(),
             backups: Vec::new(),
             kept: BTreeMap::new(),
             added: Vec::new(),
@@ -122,14 +124,17 @@ impl Forecast {
 
         forecast.backups = Select::<Backup>::new().equal("project_id", project).all(db).await?;
         let types = Select::<VolumeType>::new().all(db).await?;
-        let volumes = Select::<Volume>::new().equal("project_id", project).order("created_at, id".into());
-        for volume in volumes.all(db).await? {
+        let transfers = Select::<Transfer>::new().equal("destination_id", project).all(db).await?;
+        for volume in Select::<Volume>::new().equal("project_id", project).all(db).await? {
             let of_type =
                 || types.iter().find(|kind| kind.id == volume.volume_type_id)?.spec(SCHEDULE_OF_TYPE);
             if let Some(Ok(kept)) = schedule_of(&volume.metadata).or_else(of_type).map(most_kept) {
                 forecast.kept.insert(Series::OfVolume(volume.id.clone()), kept);
             }
-            forecast.by_age.push(volume.id.clone());
+
+            let arrivals = transfers.iter().filter(|it| it.volume_id == volume.id).map(|it| it.created_at);
+            let since = arrivals.max().unwrap_or(volume.created_at);
+            forecast.since.insert(Series::OfVolume(volume.id.clone()), since);
             forecast.sizes.insert(volume.id, volume.size);
         }
         Ok(forecast)
@@ -155,24 +160,25 @@ impl Forecast {
         all.map(|(count, size)| count.saturating_mul(cost(quota, size))).fold(0, i64::saturating_add)
     }
 
-    /// Leaves out the schedules that do not fit. Older volumes come first, because a schedule that was set has been
-    /// checked, and one that was inherited usually comes with a new volume.
+    /// Leaves out the schedules that do not fit. Earlier ones come first, so that an inherited one displaces none.
     fn fitting(&self) -> Forecast {
         let taken = |quota: &Usage| self.lasting().map(|backup| cost(quota, backup.size)).sum::<i64>();
         let mut free: Vec<i64> = self.quotas.iter().map(|quota| quota.limit - taken(quota)).collect();
         let mut kept = BTreeMap::new();
 
-        for volume in &self.by_age {
-            for series in [Series::OfVolume(volume.clone()), Series::OfServer(volume.clone())] {
-                let Some(&count) = self.kept.get(&series).filter(|count| **count > 0) else { continue };
-                let needs =
-                    self.quotas.iter().map(|quota| count.saturating_mul(cost(quota, self.sizes[volume])));
-                let rest: Vec<i64> =
-                    free.iter().zip(needs).map(|(free, needs)| free.saturating_sub(needs)).collect();
-                if rest.iter().all(|rest| *rest >= 0) {
-                    free = rest;
-                    kept.insert(series, count);
-                }
+        let mut in_order: Vec<&Series> = self.kept.keys().filter(|series| self.has(series)).collect();
+        in_order.sort_by_key(|series| self.since.get(*series).copied().unwrap_or(Timestamp(i64::MAX)));
+
+        for series in in_order {
+            let (Series::OfVolume(volume) | Series::OfServer(volume)) = series;
+            let Some(&size) = self.sizes.get(volume) else { continue };
+            let count = self.kept[series];
+            let needs = self.quotas.iter().map(|quota| count.saturating_mul(cost(quota, size)));
+            let rest: Vec<i64> =
+                free.iter().zip(needs).map(|(free, needs)| free.saturating_sub(needs)).collect();
+            if rest.iter().all(|rest| *rest >= 0) {
+                free = rest;
+                kept.insert(series.clone(), count);
             }
         }
         Forecast { kept, ..self.clone() }
@@ -266,6 +272,9 @@ impl Volumes {
 
     async fn add_server_schedules(&self, project: &str, forecast: &mut Forecast) -> Result<()> {
         let Some(compute) = self.compute.get() else { return Ok(()) };
+        let attachments = Select::<Attachment>::new().equal("project_id", project);
+        let attachments = attachments.all(&mut *self.db.read().await?).await?;
+
         let mut marker: Option<String> = None;
         loop {
             let mut request = compute.request(Method::GET, "/v2.1/servers/detail");
@@ -284,6 +293,14 @@ impl Volumes {
                     server["os-extended-volumes:volumes_attached"].as_array().into_iter().flatten();
                 let ids = attached.filter_map(|volume| volume["id"].as_str());
                 forecast.kept.extend(ids.map(|id| (Series::OfServer(id.into()), kept)));
+
+                for attachment in
+                    attachments.iter().filter(|it| it.instance_id.as_deref() == server["id"].as_str())
+                {
+                    let series = Series::OfServer(attachment.volume_id.clone());
+                    let since = forecast.since.entry(series).or_insert(attachment.created_at);
+                    *since = attachment.created_at.min(*since);
+                }
             }
             if marker.is_none() || page["servers_links"][0].is_null() {
                 return Ok(());

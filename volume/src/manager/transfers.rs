@@ -112,6 +112,10 @@ impl Volumes {
         transfer.accepted = true;
         transfer.destination_id = Some(who.project.clone());
         transfer.update(&mut db).await?;
+
+        // The backup quota needs the time of the acceptance. No client sees this row, because none learns its ID.
+        let receipt = Transfer { id: new_id(), created_at: Timestamp::now(), ..transfer.clone() };
+        receipt.insert(&mut db).await?;
         db.commit().await?;
         Ok(transfer)
     }

@@ -7,7 +7,7 @@ use kodiak_service::db::execute;
 use kodiak_service::testing::{on_each_database, until};
 use serde_json::{Value, json};
 
-use crate::cloud::{ADMIN, ALICE, COMPUTE, Cloud, on_each_cloud};
+use crate::cloud::{ADMIN, ALICE, BOB, COMPUTE, Cloud, on_each_cloud};
 
 async fn backups(cloud: &Cloud) -> Vec<Value> {
     cloud.get("/v3/backups/detail", ALICE).await.body["backups"].as_array().unwrap().clone()
@@ -197,6 +197,35 @@ async fn an_inherited_schedule_that_does_not_fit_leaves_the_others_their_quota()
         let stopped = until(messages, |all| !all[0].is_null()).await;
         assert!(stopped[0]["resource_uuid"] == restored && stopped[1].is_null(), "{stopped}");
         cloud.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_transferred_schedule_gets_only_the_quota_that_earlier_ones_leave() {
+    on_each_cloud(async |cloud| {
+        let scheduled = json!({ "size": 1, "metadata": { KEY: "daily=6" } });
+        let old = cloud.make(BOB, "volumes", scheduled.clone()).await;
+
+        // The service's first check of schedules can come late, and then has the volume for a while.
+        let offer = json!({ "transfer": { "volume_id": old } });
+        let offer =
+            until(|| cloud.post("/v3/volume-transfers", BOB, offer.clone()), |it| it.status == 202).await;
+        let offer = &offer.body["transfer"];
+
+        // This volume is newer than the offer too.
+        let new = cloud.make(ALICE, "volumes", scheduled).await;
+        let path = format!("/v3/volume-transfers/{}/accept", offer["id"].as_str().unwrap());
+        let accept = json!({ "accept": { "auth_key": offer["auth_key"] } });
+        assert_eq!(cloud.post(&path, ALICE, accept).await.status, 202);
+
+        for (volume, warns) in [(&new, false), (&old, true)] {
+            let shown = cloud.get(&format!("/v3/volumes/{volume}/protection"), ALICE).await;
+            assert_eq!(shown.body.to_string().contains("does not fit"), warns, "{shown:?}");
+        }
+        for token in [ALICE, BOB] {
+            assert_eq!(cloud.get("/v3/volume-transfers", token).await.body["transfers"], json!([]));
+        }
     })
     .await;
 }
