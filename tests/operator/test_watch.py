@@ -5,6 +5,7 @@ import random
 import shutil
 
 import pytest
+from framework import Cluster, wait_until
 from nodes import kodiak
 
 
@@ -53,6 +54,25 @@ def test_a_drained_node_can_be_destroyed_as_soon_as_watch_returns(new_node):
     first.kill()
     shutil.rmtree(first.folder)
     assert_readable(second, objects)
+
+
+@pytest.mark.long
+def test_a_dead_node_that_is_drained_is_removed_without_force(new_node):
+    first, _, dead = Cluster(new_node, devices=2).grow(3)
+    objects = fill(first)
+    dead.kill()
+    assert "`kodiak node remove n3 --force`" in waits_for(first)
+
+    drained = first.cli("node", "drain", "n3").stdout
+    assert "n3 is down" in drained and "run `kodiak node remove n3`" in drained
+    assert "Keep n3 running" not in drained
+
+    advice = waits_for(first)
+    assert "run `kodiak node remove n3`" in advice and "--force" not in advice
+
+    wait_until("the others have its data", lambda: first.cli("node", "remove", "n3", check=False).returncode == 0)
+    watch(first)
+    assert_readable(first, objects)
 
 
 @pytest.mark.long

@@ -125,6 +125,12 @@ pub fn run(command: NodeCommand) -> Result<()> {
         Some(old) if old.is_vacant() && old.name == name => {
             say!("An empty node can now join as {name}, with the same number of devices.");
         }
+        Some(Member { name: old, state: MemberState::Draining, .. }) if is_down(&operator, old) => {
+            say!(
+                "{old} is down, and `kodiak cluster watch` will wait for it. Start it if you can.\n\
+                 If it is permanently lost, run `kodiak node remove {old}`, which succeeds once the other nodes have its data."
+            );
+        }
         Some(Member { name: old, state: MemberState::Draining, .. }) => {
             say!(
                 "Keep {old} running until `kodiak node remove {old}` succeeds, which confirms that its data \
@@ -141,6 +147,11 @@ pub fn run(command: NodeCommand) -> Result<()> {
     }
     say!("{}", watch_hint(&folder));
     Ok(())
+}
+
+fn is_down(operator: &Operator, name: &str) -> bool {
+    let mut statuses = operator.map().members.iter().zip(operator.statuses());
+    statuses.any(|(member, status)| member.name == name && status.is_err())
 }
 
 fn unlisted_loss(folder: &Path, change: &Change) -> Result<Option<UnlistedLoss>> {

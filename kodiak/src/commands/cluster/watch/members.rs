@@ -77,9 +77,11 @@ fn add_member(
             return seen.warnings.push(format!("{name} is down ({problem}). It holds no data"));
         }
         Err(problem) => {
-            let advice = if_lost(format!(
-                "`kodiak node remove {name} --force`, or `kodiak node abandon` if no quorum is left"
-            ));
+            let removal = match change::partitions_of(map, name) {
+                Ok(0) => format!("`kodiak node remove {name}` once the other nodes have its data"),
+                _ => format!("`kodiak node remove {name} --force`"),
+            };
+            let advice = if_lost(format!("{removal}, or `kodiak node abandon` if no quorum is left"));
             return seen.lacks_report(format!("{name} is down ({problem}). Start it. {advice}"));
         }
     };
