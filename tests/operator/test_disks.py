@@ -67,6 +67,27 @@ def test_a_disk_returns_by_itself_or_is_replaced_in_place(new_node, root):
     assert_stored(node.up(), objects)
 
 
+@pytest.mark.parametrize("kind", ["standalone", "cluster"])
+def test_the_warning_about_a_shared_disk_names_no_removed_device(new_node, root, kind):
+    layout = "--devices", 2, "--replicas", 1
+    node = new_node().up(*layout) if kind == "standalone" else new_node().init(*layout, "--part-power", 4).up()
+    node.cli("device", "remove", "d1")
+
+    assert "devices d2 and d3 share a disk" in node.cli("device", "add", "d3", root / "added").stderr
+
+
+def test_a_replacement_on_a_stopped_node_warns_if_its_disk_may_not_be_mounted(new_node, root):
+    node = new_node().up("--replicas", 3)
+    node.stop()
+    shutil.rmtree(node.folder / "d1")
+
+    warning = node.cli("device", "replace", "d1", root / "missing").stderr
+    assert f"Warning: {root / 'missing'} does not exist. Is its disk mounted?" in warning
+
+    shutil.rmtree(root / "missing")
+    assert "Warning" not in node.cli("device", "replace", "d1", node.folder / "d1").stderr
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("ending", ["recovers", "replaced", "restarted"])
 def test_a_hung_disk_delays_no_request_and_is_taken_out(new_node, root, ending):

@@ -179,6 +179,13 @@ pub fn change_running(folder: &Path, settings: &Settings, change: DeviceChange) 
     Ok(true)
 }
 
+/// Leaves out the removed devices that a cluster member still has open.
+fn warn_if_taken(new: &Slot, status: &local::Status) {
+    let mut staying = status.report.disks.clone();
+    staying.retain(|name, _| !status.report.leaving.contains(name));
+    disks::warn_if_taken(new, &staying);
+}
+
 fn add(arguments: Add) -> Result<()> {
     disks::refuse_pattern(&arguments.path)?;
     let folder = folder(arguments.data);
@@ -202,7 +209,7 @@ fn add(arguments: Add) -> Result<()> {
         ));
     }
     if let Ok(Some(status)) = local::ask::<local::Status>(&settings, &Request::Status) {
-        disks::warn_if_taken(&slot, &status.report.disks);
+        warn_if_taken(&slot, &status);
     }
     // The first device turns on the storage role, which takes a restart.
     if !settings.storage.devices.is_empty() && change_running(&folder, &settings, DeviceChange::Add(device))?
@@ -264,7 +271,7 @@ fn replace(Replace { device: Named { name, data }, path, force }: Replace) -> Re
                 change_running(&folder, &settings, DeviceChange::Replace { device, force })?,
                 local::NOT_RUNNING
             );
-            disks::warn_if_taken(&slot, &status.report.disks);
+            warn_if_taken(&slot, &status);
             disks::warn_if_unmounted(&slot.path, &folder);
         }
         Some(status) => {

@@ -117,6 +117,7 @@ impl Devices<'_> {
         let (node, detached) = (self.sources.node.clone(), name.clone());
         blocking(move || Ok(node.detach(&detached)?)).await?;
         tracing::info!(device = name, "device removed: its disk can be unmounted");
+        self.sources.inventory.lock().file_systems.remove(&name);
         self.sources.inventory.lock().removed.push(name);
         self.save_mirror().await
     }
