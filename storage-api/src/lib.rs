@@ -22,6 +22,7 @@ mod notes;
 mod pending;
 mod placement;
 mod policies;
+pub mod pool;
 mod record;
 mod relay;
 #[cfg(feature = "remote")]

@@ -6,13 +6,13 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use kodiak_storage_api::pool::POOL;
 use kodiak_storage_api::{NodeError, budget};
 use parking_lot::Mutex;
 
 use crate::engine::compact;
 use crate::engine::device::Device;
 use crate::engine::devices::{Devices, Slot};
-use crate::engine::pool::POOL;
 use crate::engine::recover::Checkpoint;
 use crate::node::NodeSettings;
 use crate::parallel;

@@ -22,6 +22,7 @@ use serde::de::DeserializeOwned;
 
 use super::{Request, Versions, wire};
 use crate::fair::Flow;
+use crate::pool::POOL;
 use crate::{BLOCK_SIZE, Buffer, Buffers};
 
 const HEAD: usize = 5;
@@ -176,24 +177,32 @@ where
     Received::split(pieces)
 }
 
-/// Like [`collect`], but in one piece. Each frame is copied while it is in the CPU cache, and its memory is free for
-/// the next read.
+/// Like [`collect`], but in one piece if the length is known. Each frame is copied while it is in the CPU cache,
+/// and its memory is free for the next read.
 pub(super) async fn collect_joined<B>(mut body: B, limit: usize) -> Result<Received, FrameError>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
 {
-    let announced = body.size_hint().lower().min(limit as u64);
-    let mut joined = Vec::with_capacity(announced as usize);
+    let Some(announced) = body.size_hint().exact() else { return collect(body, limit).await };
+    if announced > limit as u64 {
+        return Err(FrameError::Long(limit));
+    }
+
+    let mut joined = POOL.take(announced as usize);
+    let mut filled = 0;
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| FrameError::Unreadable(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
-        if joined.len() + data.len() > limit {
-            return Err(FrameError::Long(limit));
-        }
-        joined.extend_from_slice(&data);
+        let end = filled + data.len();
+        joined.get_mut(filled..end).ok_or(FrameError::Long(announced as usize))?.copy_from_slice(&data);
+        filled = end;
     }
-    Received::split(vec![Bytes::from(joined)])
+    // The rest of the buffer holds the data of an earlier read.
+    if filled < joined.len() {
+        return Err(FrameError::Short);
+    }
+    Received::split(vec![joined.freeze()])
 }
 
 /// Gathers a message and a block that follows it, in memory from which a device takes it without another copy.
@@ -406,6 +415,39 @@ mod tests {
         assert_eq!(received.read::<u8>(Versions::CURRENT), Ok(7));
         assert_eq!(received.payload, [Bytes::from_static(b"abcdef")]);
         assert_eq!(collect_joined(body(), 11).await.expect_err("too long"), FrameError::Long(11));
+    }
+
+    #[tokio::test]
+    async fn a_response_of_another_length_than_announced_is_refused() {
+        let body = |left: fn(u64) -> u64| {
+            let payload = vec![Bytes::from(vec![7; 1 << 20])];
+            let chunks = Chunks::from(Frame::new(&7u8, payload, Versions::CURRENT.newest).expect("a frame"));
+            Announced(left(chunks.left), chunks)
+        };
+        assert!(collect_joined(body(|len| len), BLOCK_SIZE).await.is_ok());
+
+        let short = collect_joined(body(|len| len + 1), BLOCK_SIZE).await;
+        assert_eq!(short.expect_err("truncated"), FrameError::Short);
+        let long = collect_joined(body(|len| len - 1), BLOCK_SIZE).await;
+        assert!(matches!(long, Err(FrameError::Long(_))));
+    }
+
+    struct Announced(u64, Chunks);
+
+    impl Body for Announced {
+        type Data = Bytes;
+        type Error = Infallible;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            context: &mut Context<'_>,
+        ) -> Poll<Option<Result<http_body::Frame<Bytes>, Infallible>>> {
+            Pin::new(&mut self.1).poll_frame(context)
+        }
+
+        fn size_hint(&self) -> SizeHint {
+            SizeHint::with_exact(self.0)
+        }
     }
 
     proptest! {

@@ -16,6 +16,7 @@ use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use kodiak_storage_api::pool::POOL;
 use kodiak_storage_api::{DirectoryKey, NodeError, Row};
 use tokio::sync::oneshot;
 
@@ -31,7 +32,6 @@ use crate::engine::index::{Family, WriteBatch, decode, directory_key, encode, pa
 use crate::engine::needle::{
     BlockMeta, BlocksDeleted, DirectoryMeta, Forgotten, Header, Kind, Location, ObjectMeta, PAGE, RowsMeta,
 };
-use crate::engine::pool::POOL;
 use crate::engine::recover::{bad_sectors, unreadable};
 use crate::engine::scan;
 use crate::engine::volume::{FIRST_NEEDLE, Volume};

@@ -14,7 +14,6 @@ pub(crate) mod health;
 pub(crate) mod index;
 pub(crate) mod index_location;
 pub(crate) mod needle;
-pub(crate) mod pool;
 pub(crate) mod private;
 mod queue;
 pub(crate) mod recover;

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kodiak_storage_api::pool::POOL;
 use kodiak_storage_api::{BlockKey, CHECKSUM_CHUNK, NodeError};
 
 use crate::engine::apply::damaged;
@@ -17,7 +18,6 @@ use crate::engine::device::Device;
 use crate::engine::fault;
 use crate::engine::index::{BlockEntry, Family, block_key};
 use crate::engine::needle::{self, Kind, Location, NeedleError, PAGE};
-use crate::engine::pool::POOL;
 use crate::engine::volume::Volume;
 use crate::object::read::{Attempt, Patience, blocking, read};
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kodiak_storage_api::pool::POOL;
 use kodiak_storage_api::{NodeError, ObjectKey, StoredVersion, Tree};
 
 use crate::engine::apply::damaged;
@@ -10,7 +11,6 @@ use crate::engine::device::Device;
 use crate::engine::fault;
 use crate::engine::index::{Family, ObjectEntry, object_key};
 use crate::engine::needle::{self, Kind, ObjectMeta};
-use crate::engine::pool::POOL;
 use crate::engine::volume::Volume;
 
 /// A step that may not wait for a device: `None` if it would have to.

@@ -1,4 +1,4 @@
-//! Reusable read buffers.
+//! Reusable buffers for reads from devices and from other nodes.
 //!
 //! A new buffer has to be zeroed, and a large one is also faulted in page by page. Together that costs more than the
 //! read. Pooled buffers are page-aligned, as direct I/O requires.
@@ -6,10 +6,10 @@
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
-use kodiak_storage_api::BLOCK_SIZE;
 use parking_lot::Mutex;
 
-use crate::engine::needle::PAGE;
+use crate::BLOCK_SIZE;
+use crate::buffers::PAGE;
 
 /// The smallest size class. Reads of up to half of it use the allocator.
 const SMALLEST: usize = 32 << 10;
@@ -18,10 +18,11 @@ const CLASSES: usize = (BLOCK_SIZE / SMALLEST).ilog2() as usize + 1;
 /// The total size of the buffers that are kept while unused.
 const MAX_IDLE_BYTES: usize = 24 << 20;
 
-/// The pool that all devices of the process share.
+/// The pool of this process.
 pub static POOL: Pool = Pool::new();
 
 /// Unused buffers by size class.
+#[non_exhaustive]
 pub struct Pool(Mutex<Idle>);
 
 struct Idle {
@@ -33,6 +34,7 @@ struct Idle {
 }
 
 /// Memory for one read. It holds old data until it is filled.
+#[non_exhaustive]
 pub struct ReadBuffer {
     memory: Vec<u8>,
     start: usize,
@@ -115,7 +117,7 @@ impl Drop for ReadBuffer {
         let Some(Home { pool, class }) = self.home else { return };
         let mut idle = pool.0.lock();
         if idle.bytes + self.memory.len()
-            <= kodiak_storage_api::budget::for_transfers(MAX_IDLE_BYTES).max(MAX_IDLE_BYTES / 3)
+            <= crate::budget::for_transfers(MAX_IDLE_BYTES).max(MAX_IDLE_BYTES / 3)
         {
             idle.bytes += self.memory.len();
             idle.classes[class].push(std::mem::take(&mut self.memory));
