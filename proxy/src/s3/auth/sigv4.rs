@@ -4,12 +4,12 @@
 
 use std::collections::HashMap;
 
-use hmac::{Hmac, KeyInit, Mac};
 use http::request::Parts;
 use kodiak_auth::Secret;
 use kodiak_storage_api::Timestamp;
 use parking_lot::RwLock;
-use sha2::{Digest, Sha256};
+use ring::digest::{SHA256, digest};
+use ring::hmac;
 use subtle::ConstantTimeEq;
 
 use super::canonical::{Folding, SignedHeaders, canonical_request};
@@ -125,7 +125,7 @@ impl Claim {
             Some(authorization) => Some(Claim::of_header(parts, authorization, true)?),
             None => Claim::parse(parts, query)?,
         };
-        let other_service = Some((service, hex::encode(Sha256::digest(body))));
+        let other_service = Some((service, hex::encode(digest(&SHA256, body))));
         Ok(claim.map(|claim| Claim { other_service, ..claim }))
     }
 
@@ -249,7 +249,7 @@ impl Claim {
             };
             canonical_request(parts, &signed, &mut canonical)?;
             let mut hash = [0; 64];
-            hex::encode_to_slice(Sha256::digest(canonical.as_bytes()), &mut hash)
+            hex::encode_to_slice(digest(&SHA256, canonical.as_bytes()), &mut hash)
                 .map_err(|_| S3Error::signature())?;
             let signature = sign_parts(
                 &key,
@@ -353,10 +353,12 @@ pub(in crate::s3) fn sign(key: &[u8], data: &[u8]) -> [u8; 32] {
 }
 
 fn sign_parts(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    #[expect(clippy::expect_used, reason = "HMAC takes keys of any length")]
-    let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key of any length");
+    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
     parts.iter().for_each(|part| mac.update(part));
-    mac.finalize().into_bytes().into()
+
+    let mut signature = [0; 32];
+    signature.copy_from_slice(mac.sign().as_ref());
+    signature
 }
 
 /// The key of a day and a region.
