@@ -100,7 +100,7 @@ impl Target {
             if !status.is_success() {
                 let unknown = || format!("{} responded with {status}", client.endpoint);
                 let error = AdminClient::describe_error(&body).unwrap_or_else(unknown);
-                if status == StatusCode::SERVICE_UNAVAILABLE {
+                if status == StatusCode::SERVICE_UNAVAILABLE && !error.contains("rate limit") {
                     let advice = "Run `kodiak status` on a node to see whether nodes or disks are down";
                     bail!("{}. {advice}.", error.trim_end_matches('.'));
                 }

@@ -230,6 +230,7 @@ def test_an_invalid_limit_is_refused(node):
         section(**valid, access_key="key"): "exactly one of account and access_key",
         section(account=ACCOUNT): "needs requests_per_second, bytes_per_second or both",
         section(account="kodiak", requests_per_second=1): 'such as "AUTH_test"',
+        section(account=f"{ACCOUNT} ", requests_per_second=1): "remove the spaces",
         section(access_key="", requests_per_second=1): "must be one access key",
         section(account=ACCOUNT, requests_per_second=0): "use at least 1",
         section(account=ACCOUNT, requests_per_second=-1): "requests_per_second",
@@ -252,3 +253,17 @@ def test_a_limit_is_not_reported_as_overload(node):
     remove_limit(node)
     findings = json.loads(node.cli("status", "--json", check=False).stdout)["findings"]
     assert "overloaded" not in [finding["code"] for finding in findings]
+
+
+@pytest.mark.parametrize("request_name", ["anonymous GET", "anonymous Swift"])
+def test_a_refusal_names_the_rate_limit(node, request_name):
+    set_limit(node, account=ACCOUNT, requests_per_second=1)
+    request = anonymous_requests(node, "public")[request_name]
+    with ThreadPoolExecutor(FLOOD * 2) as pool:
+        responses = list(pool.map(lambda _: request(), range(FLOOD * 2)))
+
+    refused = [response for response in responses if response.status_code == 503]
+    assert refused
+    for response in refused:
+        assert "has reached its rate limit" in response.text
+        assert response.headers.get("Retry-After", "1") == "1"

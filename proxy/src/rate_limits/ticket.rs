@@ -19,7 +19,10 @@ tokio::task_local! {
 
 /// The request was refused before it changed anything, and the client should retry later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SlowDown;
+pub(crate) enum SlowDown {
+    Overloaded,
+    RateLimited,
+}
 
 /// Whether the current request can be limited.
 pub(crate) fn is_active() -> bool {
@@ -35,7 +38,7 @@ pub(crate) fn note_access_key(access_key: &str) {
 
 /// Names a verified caller to the scheduler, and then does [`charge`]. An anonymous caller has an empty account.
 pub(crate) async fn admit(account: &str, caller: &str, bucket: &str) -> Result<(), SlowDown> {
-    crate::fairness::identify(account, caller, bucket).map_err(|_| SlowDown)?;
+    crate::fairness::identify(account, caller, bucket).map_err(|_| SlowDown::Overloaded)?;
     if account.is_empty() {
         return Ok(());
     }
@@ -80,7 +83,7 @@ impl Ticket {
     pub(super) fn limits(&self) -> &[Arc<Limit>] {
         match self.admission.get() {
             Some(Ok(limits)) => limits.as_slice(),
-            Some(Err(SlowDown)) | None => &[],
+            Some(Err(_)) | None => &[],
         }
     }
 
@@ -95,7 +98,7 @@ impl Ticket {
             let now = Instant::now();
             if let Some(exceeded) = limits.iter().find(|limit| limit.backlog(now) > MAX_WAIT) {
                 exceeded.count_refusal();
-                return Err(SlowDown);
+                return Err(SlowDown::RateLimited);
             }
 
             let early_bytes = self.early_bytes.load(Ordering::Relaxed);
@@ -107,7 +110,7 @@ impl Ticket {
             }
             Ok(limits)
         });
-        if admission.is_ok() { Ok(wait.min(MAX_WAIT)) } else { Err(SlowDown) }
+        if admission.is_ok() { Ok(wait.min(MAX_WAIT)) } else { Err(SlowDown::RateLimited) }
     }
 
     /// Charges up to `available` bytes. Returns how many, and how long they must wait.

@@ -63,6 +63,7 @@ errors! {
     no_such_access_key FORBIDDEN "InvalidAccessKeyId" "The access key does not exist.";
     not_implemented NOT_IMPLEMENTED "NotImplemented" "The requested resource is not implemented";
     precondition_failed PRECONDITION_FAILED "PreconditionFailed" "A precondition of the request failed.";
+    rate_limited SERVICE_UNAVAILABLE "SlowDown" "The account or access key has reached its rate limit. Reduce the request rate.";
     request_timeout BAD_REQUEST "RequestTimeout" "Timed out reading the request body.";
     slow_down SERVICE_UNAVAILABLE "SlowDown" "The server is overloaded. Reduce the request rate.";
     unavailable SERVICE_UNAVAILABLE "ServiceUnavailable" "The service is unavailable. Try again later.";
@@ -179,8 +180,11 @@ impl OrDefault for Result<Response<ResponseBody>, http::Error> {
 }
 
 impl From<SlowDown> for S3Error {
-    fn from(_: SlowDown) -> S3Error {
-        S3Error::slow_down()
+    fn from(reason: SlowDown) -> S3Error {
+        match reason {
+            SlowDown::Overloaded => S3Error::slow_down(),
+            SlowDown::RateLimited => S3Error::rate_limited(),
+        }
     }
 }
 

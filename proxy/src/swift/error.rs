@@ -139,9 +139,12 @@ impl From<KeyError> for SwiftError {
 }
 
 impl From<SlowDown> for SwiftError {
-    fn from(_: SlowDown) -> SwiftError {
-        SwiftError::new(StatusCode::SERVICE_UNAVAILABLE, "Please reduce your request rate.")
-            .with(http::header::RETRY_AFTER, "1")
+    fn from(reason: SlowDown) -> SwiftError {
+        let message = match reason {
+            SlowDown::Overloaded => "Please reduce your request rate.",
+            SlowDown::RateLimited => "The account has reached its rate limit. Reduce the request rate.",
+        };
+        SwiftError::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 }
 

@@ -36,6 +36,10 @@ impl RateLimitSettings {
                     project.is_some_and(|project| !project.is_empty() && !project.contains(['/', '*'])),
                     "proxy.rate_limit.{name}.account is {account:?}: name one storage account, such as \"AUTH_test\""
                 );
+                ensure!(
+                    account.trim() == account.as_str(),
+                    "proxy.rate_limit.{name}.account is {account:?}: remove the spaces at its end"
+                );
                 Ok(Subject::Account(account.clone()))
             }
             (None, Some(key)) => {
