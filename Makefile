@@ -77,8 +77,8 @@ server: ## Build only kodiak in the release profile
 	@scripts/packages $(BUILD_PACKAGES)
 	@scripts/build --bin kodiak
 
-build: packages ## Build kodiak and kodiak-bench in the release profile
-	@scripts/build
+build: packages ## Build kodiak and kodiak-bench in the release profile. PGO=1 builds kodiak as in a release's tarball
+	@scripts/build $(if $(PGO),--bin kodiak-bench && scripts/standalone --pgo)
 
 dev: ## Build the binaries and all tests
 	@scripts/packages $(TEST_PACKAGES)
@@ -299,7 +299,7 @@ bench-peers: build ## Measure MinIO and nginx beside Kodiak: one node, three nod
 	@scripts/packages python3-venv openssl
 	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" $(if $(BEFORE),--before "$(BEFORE)") $(ARGS)
 	@$(ENV) bench/peers/ring "$$CARGO_TARGET_DIR/release"
-	@$(MAKE) --no-print-directory bench-fairness ARGS=
+	@$(MAKE) --no-print-directory --assume-old=build bench-fairness ARGS=
 
 bench-fairness: build ## Measure only a quiet client's latency beside floods (BEFORE=OTHER-KODIAK)
 	@scripts/packages postgresql

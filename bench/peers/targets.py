@@ -46,6 +46,7 @@ TARGETS = (
     Target(Operation.FRESH_GET, 64 * MIB, (Bound("minio", 1.1),)),
     Target(Operation.GET, 8 * MIB, (Bound("minio", 1.3),), part=Part.ERASURE),
     Target(Operation.GET, 64 * MIB, (Bound("minio", 1.3),), part=Part.ERASURE),
+    Target(Operation.PUT, 8 * MIB, (Bound("minio", 1.2),), part=Part.ENCRYPTED),
     Target(Operation.PUT, 4 * KIB, (Bound("minio", 10),)),
     Target(Operation.PUT, 4 * KIB, (Bound("minio", 6),), concurrency=1),
     Target(Operation.PUT, MIB, (Bound("minio", 2.5), DISK)),
