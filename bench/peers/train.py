@@ -59,7 +59,7 @@ def contend(driver: Driver) -> None:
 
 def train(programs: Path) -> None:
     plan = rounds.Plan(programs / "kodiak-bench", programs, stores=[], scenarios=[], rounds=1, limits=LIMITS)
-    kodiak = Kodiak(programs)  # type: ignore[no-untyped-call]
+    kodiak = Kodiak(programs)
 
     def layout(name: str) -> Start:
         rounds.note(f"Training: {layouts.TITLES[name]}")
