@@ -18,12 +18,14 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use kodiak_listener::{Connection, Limits, Listener, Peer, WhenFull, access, audit};
+use kodiak_storage_api::fair::cpu::Scheduler;
+use kodiak_storage_api::fair::is_contended;
 use rand::Rng;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::fairness::Scheduler;
+use crate::fairness;
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
 use crate::{logging, rate_limits, stages};
 use meters::Meters;
@@ -146,7 +148,7 @@ pub async fn serve_on(
         fronts,
         settings,
         large_reads: LargeReads::default(),
-        scheduler: Scheduler::new(),
+        scheduler: Scheduler::new(is_contended),
     });
     listener.run(limits, stop, move |accepted| boxed_connection(shared.clone(), accepted)).await;
 }
@@ -173,7 +175,8 @@ async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: 
         .max_headers(MAX_HEADERS)
         .max_buf_size(READ_BUFFER)
         .serve_connection(TokioIo::new(Socket::new(stream, shared.large_reads.clone())), service);
-    if let Err(error) = shared.scheduler.run(address.ip(), std::pin::pin!(shutdown.watch(connection))).await {
+    let flow = fairness::unidentified(address.ip());
+    if let Err(error) = shared.scheduler.run(flow, std::pin::pin!(shutdown.watch(connection))).await {
         tracing::debug!(peer = %address, %error, "connection ended");
     }
 }

@@ -78,7 +78,11 @@ impl Node {
             }
             Ok(page)
         };
-        device.blocking_for(Purpose::Directory(key), list).await
+        // In a task, because a caller that is not being polled would keep its turn at the few listing threads.
+        let mut task = tokio::task::JoinSet::new();
+        task.spawn(async move { device.blocking_for(Purpose::Listing(key), list).await });
+        let page = task.join_next().await.and_then(Result::ok);
+        page.ok_or_else(|| NodeError::Unavailable("a listing was aborted".into()))?
     }
 }
 

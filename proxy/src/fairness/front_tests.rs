@@ -10,10 +10,11 @@ use http::request::Builder;
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use kodiak_auth::{ClusterSecret, FixedUser, FixedUsers, Secret, TokenLife};
+use kodiak_storage_api::fair::cpu::Scheduler;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::{MAX_WAIT, Scheduler};
+use super::{MAX_WAIT, unidentified};
 use crate::http::{Front, RequestBody, RequestContext};
 use crate::s3::S3Front;
 use crate::store::fixture::Fixture;
@@ -56,7 +57,7 @@ impl Server {
         Arc::new(Server {
             s3: S3Front::new(store.clone(), users.clone(), Default::default()),
             swift: SwiftFront::new(store, users, Default::default()),
-            scheduler: Scheduler::with(|| true),
+            scheduler: Scheduler::new(|| true),
             begun: AtomicUsize::new(0),
         })
     }
@@ -99,7 +100,7 @@ impl Server {
                 let position = server.begun.fetch_add(1, Ordering::Relaxed);
                 Outcome { position, response: server.send(api, request).await }
             });
-            server.scheduler.run(Ipv4Addr::LOCALHOST.into(), connection).await
+            server.scheduler.run(unidentified(Ipv4Addr::LOCALHOST.into()), connection).await
         });
         assert_served(&first_response.await.unwrap());
         Client { task }

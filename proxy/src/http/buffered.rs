@@ -4,11 +4,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kodiak_storage_api::budget::scaled;
-use kodiak_storage_api::fair::{FairPermit, FairSemaphore, Flow};
+use kodiak_storage_api::fair::{FairPermit, FairSemaphore, Flow, cpu};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Progress, RequestBody, RequestBodyError};
-use crate::fairness::current_flow;
 use crate::memory::{Pool, guarded};
 
 /// A body of up to this size needs no grant, like an object that is stored inline.
@@ -64,7 +63,7 @@ impl BodyMemory {
             }
             if needed > all.capacity() {
                 let capacity = needed.next_power_of_two().min(declared as usize).max(needed);
-                grant = self.grow(grant, capacity, current_flow()).await;
+                grant = self.grow(grant, capacity, cpu::current_flow()).await;
                 all.reserve_exact(capacity - all.len());
             }
             all.extend_from_slice(&data);

@@ -5,6 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
+use kodiak_storage_api::fair::cpu::YieldPoint;
 use tokio::sync::oneshot;
 
 use crate::http::ResponseBody;
@@ -19,11 +20,12 @@ pub(super) struct Paced {
     body: ResponseBody,
     /// Resolves when the previous frame is dropped.
     written: Option<oneshot::Receiver<()>>,
+    yield_point: YieldPoint,
 }
 
 impl Paced {
     pub(super) fn new(body: ResponseBody) -> Paced {
-        Paced { body, written: None }
+        Paced { body, written: None, yield_point: YieldPoint::default() }
     }
 }
 
@@ -38,7 +40,9 @@ impl Body for Paced {
         if let Some(written) = &mut self.written {
             let _dropped = ready!(Pin::new(written).poll(context));
             self.written = None;
+            self.yield_point.record_step();
         }
+        ready!(self.yield_point.poll_proceed(context));
         let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
             Some(Ok(frame)) if !self.body.is_end_stream() => frame,
             last => return Poll::Ready(last),
@@ -54,5 +58,39 @@ impl Body for Paced {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use futures_util::{FutureExt, stream};
+    use http_body_util::{BodyExt, StreamBody};
+    use kodiak_storage_api::fair::Flow;
+    use kodiak_storage_api::fair::cpu::Scheduler;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_download_to_a_fast_client_yields_to_other_callers() {
+        let frames = stream::iter((0..8).map(|_| Ok(Frame::data(Bytes::from_static(b"piece")))));
+        let mut body = Paced::new(ResponseBody::new(StreamBody::new(frames)));
+        let sent = Cell::new(0);
+        let send = pin!(async {
+            while body.frame().await.is_some() {
+                tokio::time::advance(Duration::from_millis(1)).now_or_never();
+                sent.set(sent.get() + 1);
+            }
+        });
+        let scheduler = Scheduler::new(|| true);
+        let mut download = pin!(scheduler.run(Flow::default(), send));
+
+        assert_eq!(download.as_mut().now_or_never(), None);
+        assert_eq!(sent.get(), 1);
+        download.await;
+        assert_eq!(sent.get(), 8);
     }
 }

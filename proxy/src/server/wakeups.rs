@@ -70,7 +70,7 @@ mod tests {
             assert!(timer.sleep(minute).now_or_never().is_none());
             tokio::time::advance(Duration::from_secs(idle)).await;
             let begun = timer.now();
-            crate::fairness::Scheduler::new().run([127, 0, 0, 1].into(), pin!(timer.sleep(minute))).await;
+            crate::server::Scheduler::new(|| false).run(Default::default(), pin!(timer.sleep(minute))).await;
             assert_eq!(timer.now() - begun, minute);
         }
     }

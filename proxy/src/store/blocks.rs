@@ -48,7 +48,7 @@ impl Store {
     ) -> Result<(), StoreError> {
         let key = self.map().block(policy, id.0, id.1)?;
         if let Some(fragments) = self.fragments(owner, key, data.len())? {
-            return fragments.write(data).await;
+            return fragments.write(data, &self.encoders).await;
         }
         let replicas = self.map().block_replicas(policy, key.place)?;
         let write = |_, replica: Replica| {

@@ -57,6 +57,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures_util::stream::BoxStream;
+use kodiak_storage_api::fair::{FairSemaphore, cpu};
 use kodiak_storage_api::{Clock, Map, ObjectRecord, Policies, PolicyIndex, Timestamp};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
@@ -205,6 +206,8 @@ pub struct Store {
     encryption: encryption::EncryptionState,
     /// Their threads begin with the first upload that needs them.
     hashers: OnceLock<Hashers>,
+    /// The threads that compute parity. More than one for each core would only take CPU time from other requests.
+    encoders: FairSemaphore,
     readers: Arc<Readers>,
     recently_full: register::RecentlyFull,
     turns: register::Turns,
@@ -319,6 +322,7 @@ impl Store {
             reconstructions: Arc::default(),
             encryption: Default::default(),
             hashers: OnceLock::new(),
+            encoders: FairSemaphore::new(cpu::cores()),
             readers: Arc::new(Readers::default()),
             recently_full: register::RecentlyFull::default(),
             turns: register::Turns::default(),

@@ -1,6 +1,7 @@
 //! Fair queueing between callers, for the CPU, the devices' writers and memory. See `docs/design/fairness.md`.
 
 mod contention;
+pub mod cpu;
 mod queue;
 mod semaphore;
 #[cfg(test)]

@@ -21,7 +21,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Request, Versions, wire};
-use crate::fair::Flow;
+use crate::fair::{Flow, cpu};
 use crate::pool::POOL;
 use crate::{BLOCK_SIZE, Buffer, Buffers};
 
@@ -79,6 +79,10 @@ impl Frame {
         head[wire::HEAD] = version;
         head[wire::HEAD + 1..wire::HEAD + HEAD].copy_from_slice(&len.to_be_bytes());
         Ok(Frame { head, payload })
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.head.len() + self.payload.iter().map(Bytes::len).sum::<usize>()
     }
 
     /// The same in the version of the connection that takes it. All versions so far write it alike.
@@ -220,6 +224,7 @@ where
             pieces.push(data);
             match Received::split(pieces.clone()) {
                 Ok(mut received) => {
+                    cpu::charge_to(received.flow());
                     let mut buffer = None;
                     for piece in std::mem::take(&mut received.payload) {
                         gather(&mut buffer, buffers, &received, &piece).await?;

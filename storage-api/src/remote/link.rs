@@ -2,13 +2,12 @@
 
 use std::error::Error;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use http::{StatusCode, header};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::header;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
@@ -18,24 +17,25 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::blocks::{Blocks, Outcome};
 use super::breaker::Breaker;
-use super::frame::collect_joined;
 use super::messages::Messages;
 use super::{
-    BULK_PATH, Carries, Chunks, Frame, MAX_ANSWER, Party, Received, Socket, host_name, identify, socket,
-    with_alpn,
+    BULK_PATH, Call, Carries, Chunks, Frame, Party, Received, Socket, host_name, identify, socket, with_alpn,
 };
 use crate::connect_with_fallback;
+use crate::fair::Flow;
 
 /// Connections for blocks that are kept for the next.
 const MAX_IDLE: usize = 16;
 /// They are closed after this long without use, before the server does it.
 const IDLE: Duration = Duration::from_secs(20);
+/// Connections beyond [`MAX_IDLE`] are kept for up to this long. Calls end in bursts, and a handshake costs more than a call.
+const SURPLUS_IDLE: Duration = Duration::from_secs(2);
 /// The longest wait for a block connection, in connect deadlines.
 const BLOCK_CONNECT_DEADLINES: u32 = 5;
-
-/// The largest read of a response. It stays in the CPU cache until it is copied.
-const READ_BUFFER: usize = 128 << 10;
+/// The bytes of the largest message that counts as small.
+const SMALL_MESSAGE: usize = 64 << 10;
 
 /// Why there is no answer.
 #[derive(Debug)]
@@ -50,10 +50,24 @@ pub(super) enum Failure {
     Overloaded,
 }
 
-/// A connection for blocks, and the version that is spoken over it.
-struct Blocks {
-    sender: http1::SendRequest<Chunks>,
-    version: u8,
+/// The kind of connection that a call needs. A connection delivers in order, so small messages have their own.
+#[derive(Clone, Copy)]
+pub(super) enum Route {
+    Message,
+    LargeMessage,
+    Block(Flow),
+}
+
+impl Route {
+    pub fn of(call: &Call) -> Route {
+        if call.is_bulk() {
+            Route::Block(call.flow())
+        } else if call.asks_for_many_entries() {
+            Route::LargeMessage
+        } else {
+            Route::Message
+        }
+    }
 }
 
 type Connecting = Shared<BoxFuture<'static, Result<Messages, String>>>;
@@ -80,9 +94,10 @@ pub(super) struct Link {
     for_messages: Arc<ClientConfig>,
     for_blocks: Arc<ClientConfig>,
     pub breaker: Breaker,
-    /// One connection can use only one core, so a large machine has several.
+    /// One connection can use only one core, so a large machine has several. The second half is for large messages.
     messages: Vec<Mutex<Slot>>,
     idle: Mutex<Vec<Idle>>,
+    is_trim_scheduled: AtomicBool,
 }
 
 impl Link {
@@ -103,8 +118,9 @@ impl Link {
             fallback: Mutex::default(),
             connect_deadline,
             breaker: Breaker::new(peer),
-            messages: (0..crate::budget::grown(1)).map(|_| Mutex::new(Slot::Empty)).collect(),
+            messages: (0..crate::budget::grown(2)).map(|_| Mutex::new(Slot::Empty)).collect(),
             idle: Mutex::default(),
+            is_trim_scheduled: AtomicBool::new(false),
         })
     }
 
@@ -206,8 +222,7 @@ impl Link {
 
     /// The connection for messages. It is made by a task of its own: callers that give up early must not
     /// keep others from getting one, nor the breaker from learning that there is none.
-    fn messages(self: &Arc<Self>) -> Connecting {
-        let number = super::sharded::thread_shard() % self.messages.len();
+    fn messages(self: &Arc<Self>, number: usize) -> Connecting {
         let mut slot = self.messages[number].lock();
         match &*slot {
             Slot::Open(open) if !open.is_closed() => {
@@ -229,10 +244,21 @@ impl Link {
         connecting
     }
 
+    /// Makes a call over the connection that suits it.
+    pub async fn send(self: &Arc<Self>, route: Route, frame: Frame) -> Result<Received, Failure> {
+        let half = self.messages.len() / 2;
+        let first = match route {
+            Route::Block(flow) => return self.block(frame, flow).await,
+            Route::Message if frame.len() <= SMALL_MESSAGE => 0,
+            Route::Message | Route::LargeMessage => half,
+        };
+        self.message(first + super::sharded::thread_shard() % half, frame).await
+    }
+
     /// Sends a message and waits for its answer. Sent twice only if nothing of it was sent the first time.
-    pub async fn message(self: &Arc<Self>, mut frame: Frame) -> Result<Received, Failure> {
+    async fn message(self: &Arc<Self>, number: usize, mut frame: Frame) -> Result<Received, Failure> {
         loop {
-            let connection = self.messages().await.map_err(Failure::Connect)?;
+            let connection = self.messages(number).await.map_err(Failure::Connect)?;
             // The connection has been lost since; the next turn makes another.
             match connection.call(frame).await {
                 Ok(answer) => return answer,
@@ -243,70 +269,58 @@ impl Link {
 
     async fn open_blocks(&self) -> Result<Blocks, String> {
         let (stream, version) = self.connect(Carries::Blocks).await?;
-        let mut builder = http1::Builder::new();
-        builder.max_buf_size(READ_BUFFER);
-        let connected = builder.handshake(TokioIo::new(stream)).await;
-        let (sender, connection) = connected.map_err(|error| explained(&error))?;
-        let peer = self.peer.clone();
-        tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(peer, error = explained(&error), "block connection lost");
-            }
-        });
-        Ok(Blocks { sender, version })
+        Blocks::open(stream, self.party.clone(), self.peer.clone(), version).await
     }
 
     fn take_idle(&self) -> Option<Blocks> {
         let mut idle = self.idle.lock();
-        idle.retain(|idle| idle.since.elapsed() < IDLE && !idle.connection.sender.is_closed());
+        idle.retain(|idle| idle.since.elapsed() < IDLE && !idle.connection.is_closed());
         idle.pop().map(|idle| idle.connection)
     }
 
-    async fn keep(&self, mut connection: Blocks) {
-        if connection.sender.ready().await.is_ok() {
-            let mut idle = self.idle.lock();
-            if idle.len() < crate::budget::grown(MAX_IDLE) {
-                idle.push(Idle { connection, since: Instant::now() });
-            }
+    fn keep(self: &Arc<Self>, connection: Blocks) {
+        let limit = crate::budget::grown(MAX_IDLE);
+        let mut idle = self.idle.lock();
+        idle.push(Idle { connection, since: Instant::now() });
+        if idle.len() <= limit || self.is_trim_scheduled.swap(true, Ordering::Relaxed) {
+            return;
         }
+
+        let link = self.clone();
+        tokio::spawn(async move {
+            tokio::time::sleep(SURPLUS_IDLE).await;
+            let mut idle = link.idle.lock();
+            let surplus = idle.len().saturating_sub(limit);
+            idle.drain(..surplus);
+            link.is_trim_scheduled.store(false, Ordering::Relaxed);
+        });
     }
 
     /// Sends a message with a block or for one, over a connection that nothing else uses meanwhile.
-    pub async fn block(&self, frame: Frame) -> Result<Received, Failure> {
-        let broken = |error: &(dyn Error + 'static)| Failure::Broken(explained(error));
+    async fn block(self: &Arc<Self>, frame: Frame, flow: Flow) -> Result<Received, Failure> {
         let request = http::Request::post(BULK_PATH).header(header::HOST, &self.host);
-        let mut request = request.body(Chunks::from(frame)).map_err(|error| broken(&error))?;
-        let (connection, response) = loop {
+        let request = request.body(Chunks::from(frame)).map_err(|error| Failure::Broken(explained(&error)));
+        let mut request = Box::new(request?);
+        loop {
             let kept = self.take_idle();
             let fresh = kept.is_none();
             let mut connection = match kept {
                 Some(kept) => kept,
                 None => self.open_blocks().await.map_err(Failure::Connect)?,
             };
-            request.body_mut().set_version(connection.version);
-            match connection.sender.try_send_request(request).await {
-                Ok(response) => break (connection, response),
-                // The peer had closed it while it was idle, and nothing was sent.
-                Err(mut error) => match error.take_message() {
-                    Some(unsent) if !fresh => request = unsent,
-                    _ => return Err(broken(error.error())),
-                },
+            match connection.call(request, flow).await {
+                Outcome::Received(received) => {
+                    self.keep(connection);
+                    return Ok(received);
+                }
+                Outcome::Failed(failure) => return Err(failure),
+                // The peer had closed it while it was idle.
+                Outcome::Unsent(unsent) if !fresh => request = unsent,
+                Outcome::Unsent(_) => {
+                    return Err(Failure::Broken("the peer has closed the connection".into()));
+                }
             }
-        };
-        let status = response.status();
-        if status == StatusCode::OK {
-            let answer = collect_joined(response.into_body(), MAX_ANSWER).await;
-            let answer = answer.map_err(|error| broken(&error))?;
-            self.keep(connection).await;
-            return Ok(answer);
         }
-        if status == StatusCode::SERVICE_UNAVAILABLE {
-            return Err(Failure::Overloaded);
-        }
-        let text = http_body_util::Limited::new(response.into_body(), 4096);
-        let text =
-            http_body_util::BodyExt::collect(text).await.map(|body| body.to_bytes()).unwrap_or_default();
-        Err(Failure::Refused(String::from_utf8_lossy(&text).into_owned()))
     }
 }
 

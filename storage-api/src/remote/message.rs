@@ -118,6 +118,16 @@ impl Call {
         Flow::of_bucket(path.account(), path.container(), ())
     }
 
+    /// Whether its response can be a long list.
+    pub(super) fn asks_for_many_entries(&self) -> bool {
+        const FEW: usize = 100;
+        match self {
+            Call::ListRows { query, .. } => query.limit > FEW,
+            Call::Scan(query) => query.limit > FEW,
+            _ => false,
+        }
+    }
+
     /// Whether it carries so much that it must not stand in the way of messages.
     pub fn is_bulk(&self) -> bool {
         matches!(self, Call::WriteBlock(_) | Call::ReadBlock { .. } | Call::ReadItems { .. })

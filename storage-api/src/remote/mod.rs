@@ -10,6 +10,7 @@
 //! extended by, HTTP too.
 //! There is no plain TCP.
 
+mod blocks;
 mod breaker;
 mod frame;
 mod gate;

@@ -12,7 +12,7 @@ use rustls::ClientConfig;
 use tokio::time::{Instant, timeout};
 
 use super::health::{Filling, MissedWrites, Pace};
-use super::link::{Failure, Link};
+use super::link::{Failure, Link, Route};
 use super::meters::{Meters, Outcome};
 use super::{Call, Frame, Party, Received, Reply, Request, Response};
 use crate::budget::grown;
@@ -225,6 +225,7 @@ impl RemoteNode {
         );
         let write = is_write.then(|| self.missed_writes.begin());
         let room = lane.room.try_acquire().ok_or_else(|| call.flow());
+        let route = Route::of(&call);
         let frame = self.frame(device, call, payload, lane)?;
         let ended = |outcome| self.meters.ended(name, outcome, begun.elapsed());
         let room = match room {
@@ -240,7 +241,7 @@ impl RemoteNode {
             ended(Outcome::Down);
             self.unavailable(format_args!("circuit breaker open: {why}"))
         })?;
-        let send = async { if bulk { self.link.block(frame).await } else { self.link.message(frame).await } };
+        let send = self.link.send(route, frame);
         let failed = |error: String| {
             breaker.failed(Instant::now(), error.clone());
             self.unavailable(error)

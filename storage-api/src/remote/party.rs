@@ -1,9 +1,11 @@
 //! What one side of a call knows of itself and learns of the other.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use super::{Gate, Head, Versions};
+use crate::fair::cpu::Scheduler;
+use crate::fair::is_contended;
 use crate::{Clock, Timestamp};
 
 /// A peer's clock may be ahead of ours by this much. One that is further ahead is wrong, and following it would
@@ -36,6 +38,7 @@ pub struct Party {
     versions: Versions,
     /// When a wrong clock was last logged.
     logged: AtomicU64,
+    block_scheduler: OnceLock<Scheduler>,
 }
 
 impl Party {
@@ -65,6 +68,7 @@ impl Party {
             gate: Gate::default(),
             versions,
             logged: AtomicU64::new(0),
+            block_scheduler: OnceLock::new(),
         })
     }
 
@@ -91,6 +95,11 @@ impl Party {
     /// Which map's rings this node goes by.
     pub fn gate(&self) -> &Gate {
         &self.gate
+    }
+
+    /// Shares the CPU between this node's block transfers, in both directions.
+    pub fn block_scheduler(&self) -> &Scheduler {
+        self.block_scheduler.get_or_init(|| Scheduler::new(is_contended))
     }
 
     /// What goes with a message now that was placed by the map of an epoch.

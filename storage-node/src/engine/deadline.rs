@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
-use kodiak_storage_api::fair::{FairSemaphore, Flow};
+use kodiak_storage_api::fair::{FairPermit, FairSemaphore, Flow, cpu};
 use kodiak_storage_api::{DataId, DirectoryKey, NodeError};
 use tokio::sync::Notify;
 
@@ -24,6 +24,8 @@ const SLOW_TICKS: usize = 3;
 const PROBE_AFTER: Duration = Duration::from_secs(3);
 /// The blocking threads that the reads of one device can occupy.
 pub const READ_THREADS: usize = 32;
+/// Containers are hashed into this many groups, so that slow listings rarely hold up those of another container.
+const LISTING_GROUPS: usize = 16;
 const SLOTS: usize = 32;
 
 /// What a blocking thread is needed for. Reads name no account, so each variant gets an equal share of the turns.
@@ -33,8 +35,10 @@ pub enum Purpose {
     Record,
     SmallRange(DataId),
     LargeRange(DataId),
-    /// The record or the listing of an account or a container.
+    /// The record of an account or a container, or a change to its listing.
     Directory(DirectoryKey),
+    /// A page of a listing.
+    Listing(DirectoryKey),
     /// Repair and other background work.
     Upkeep,
 }
@@ -80,24 +84,34 @@ pub struct Deadline {
     is_hung: AtomicBool,
     declared: Notify,
     readers: FairSemaphore,
+    /// A cached listing only computes. More threads than cores would take CPU time from all other requests.
+    listers: [FairSemaphore; LISTING_GROUPS],
     /// Cloned by each thread of [`Health::detached`].
     helpers: Arc<()>,
 }
 
 impl Default for Deadline {
     fn default() -> Deadline {
+        let listing_threads = cpu::cores().min(READ_THREADS / 2);
         Deadline {
             operations: Arc::default(),
             is_replicated: false.into(),
             is_hung: false.into(),
             declared: Notify::new(),
             readers: FairSemaphore::new(READ_THREADS),
+            listers: std::array::from_fn(|_| FairSemaphore::new(listing_threads)),
             helpers: Arc::default(),
         }
     }
 }
 
 impl Deadline {
+    fn listers_of(&self, key: DirectoryKey) -> &FairSemaphore {
+        // The first bytes select the partition, so they vary less on one device.
+        let [.., last] = key.hash.0;
+        &self.listers[usize::from(last) % LISTING_GROUPS]
+    }
+
     /// Advances the time. Returns whether the device has just become hung.
     pub fn tick(&self) -> bool {
         if self.operations.age() < HUNG_TICKS {
@@ -161,27 +175,36 @@ impl Health {
         purpose: Purpose,
         step: impl FnOnce() -> Result<T, NodeError> + Send + 'static,
     ) -> Result<T, NodeError> {
-        let readers = &self.deadline.readers;
-        let free = readers.try_acquire();
-        if free.is_none() && self.deadline.is_shedding() {
-            return Err(self.too_slow());
-        }
         let run = async move {
-            let permit = match free {
-                Some(permit) => permit,
-                None => readers.acquire(Flow::new(std::mem::discriminant(&purpose), purpose, ())).await,
+            let lister = match purpose {
+                Purpose::Listing(key) => Some(self.acquire(self.deadline.listers_of(key), purpose).await?),
+                _ => None,
             };
-            let mut running = tokio::task::spawn_blocking(move || (step(), permit).0);
-            match tokio::time::timeout(PROBE_AFTER, &mut running).await {
+            let reader = self.acquire(&self.deadline.readers, purpose).await?;
+            let mut running = tokio::task::spawn_blocking(move || {
+                let _permits = (lister, reader);
+                step()
+            });
+            let ended = match tokio::time::timeout(PROBE_AFTER, &mut running).await {
                 Ok(ended) => ended,
                 Err(_) => {
                     self.suspect();
                     running.await
                 }
-            }
+            };
+            ended.map_err(|error| NodeError::Unavailable(error.to_string()))?
         };
         // Boxed, so that the futures of cached reads stay small.
-        Box::pin(self.unless_hung(run)).await?.map_err(|error| NodeError::Unavailable(error.to_string()))?
+        Box::pin(self.unless_hung(run)).await?
+    }
+
+    /// Waits for a thread, unless the call should go to another replica instead.
+    async fn acquire(&self, threads: &FairSemaphore, purpose: Purpose) -> Result<FairPermit, NodeError> {
+        match threads.try_acquire() {
+            Some(permit) => Ok(permit),
+            None if self.deadline.is_shedding() => Err(self.too_slow()),
+            None => Ok(threads.acquire(Flow::new(std::mem::discriminant(&purpose), purpose, ())).await),
+        }
     }
 
     /// Runs a step for a thread that also serves other devices. If the device hangs, the step is left behind.
@@ -250,6 +273,26 @@ mod tests {
         assert_eq!((declared, deadline.has_drained()), (vec![HUNG_TICKS], false));
         running.clear();
         assert!(deadline.is_hung() && deadline.has_drained());
+    }
+
+    #[tokio::test]
+    async fn the_listings_of_a_container_take_one_thread_for_each_core() {
+        let health = Health::new("d1");
+        let listing = |name| Purpose::Listing(DirectoryKey { hash: kodiak_storage_api::KeyHash([name; 16]) });
+        let (finish, finished) = bounded::<()>(0);
+        let mut flood = Vec::new();
+        for _ in 0..2 * READ_THREADS {
+            let finished = finished.clone();
+            let mut page = Box::pin(health.blocking(listing(1), move || Ok(finished.recv())));
+            assert!(page.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            flood.push(page);
+        }
+
+        let busy = READ_THREADS - health.deadline.readers.available_permits();
+        assert_eq!(busy, cpu::cores().min(READ_THREADS / 2));
+        assert_eq!(health.blocking(listing(2), || Ok(())).await, Ok(()));
+        drop(finish);
+        futures_util::future::try_join_all(flood).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,6 +11,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::graceful::Watcher;
 use kodiak_storage_api::Said;
+use kodiak_storage_api::fair::Flow;
+use kodiak_storage_api::fair::cpu::YieldingWrites;
 use kodiak_storage_api::remote::{ALPN_GRPC, Carries, Identity, Party, Socket, identify, socket};
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
@@ -128,6 +130,7 @@ impl Server {
         watcher: Watcher,
     ) -> hyper::Result<()> {
         let idle = if caller.certificate.is_some() { IDLE } else { self.settings.handshake };
+        let party = self.party.clone();
         let service = service_fn(move |request: http::Request<Incoming>| {
             let (server, caller) = (self.clone(), caller.clone());
             async move { Ok::<_, Infallible>(server.answer(caller, request).await) }
@@ -135,8 +138,8 @@ impl Server {
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(idle)
-            .serve_connection(TokioIo::new(stream), service);
-        watcher.watch(connection).await
+            .serve_connection(TokioIo::new(YieldingWrites::new(stream)), service);
+        party.block_scheduler().run(Flow::default(), std::pin::pin!(watcher.watch(connection))).await
     }
 
     async fn grpc(

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use kodiak_storage_api::fair::{Flow, cpu};
 use kodiak_storage_api::remote::{RemoteNode, Settings};
 use kodiak_storage_api::{
     BlockKey, BlockWrite, DeviceIndex, DirectoryInfo, DirectoryKey, DirectoryWrite, Health, ListQuery,
@@ -70,6 +71,8 @@ impl StorageNode for Gate {
         self.node.read_object(device, key, data).await
     }
     async fn write_block(&self, device: DeviceIndex, block: BlockWrite) -> Result<(), NodeError> {
+        let bucket = Flow::of_bucket(block.owner.account(), block.owner.container(), ());
+        assert_eq!(cpu::current_flow(), bucket, "the CPU time of a block is charged to its bucket");
         self.pass().await;
         self.node.write_block(device, block).await
     }
@@ -349,4 +352,72 @@ async fn blocks_beyond_the_limit_wait_for_their_turn() {
         gated.open.add_permits(2);
     };
     assert_eq!(tokio::join!(write(), write(), open), (Ok(()), Ok(()), ()));
+}
+
+#[tokio::test]
+async fn a_small_call_does_not_wait_behind_a_listing_on_the_wire() {
+    let machines = Machines::start().await;
+    let remote = &machines.remote;
+    let relay = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("an address");
+    remote.moved(&relay.local_addr().expect("bound").to_string());
+
+    let query = ListQuery { limit: 1000, ..ListQuery::default() };
+    let mut listing = remote.list_rows(remote.device("d1").expect("a name"), directory_key("a/c"), query);
+    assert!(futures_util::FutureExt::now_or_never(&mut listing).is_none());
+    let _stalled = relay.accept().await.expect("the listing's connection");
+
+    let server = machines.serving.address;
+    tokio::spawn(async move {
+        let (mut caller, _) = relay.accept().await?;
+        let mut server = tokio::net::TcpStream::connect(server).await?;
+        tokio::io::copy_bidirectional(&mut caller, &mut server).await
+    });
+    assert_eq!(tokio::time::timeout(WAIT_TIMEOUT, ask(remote)).await, Ok(Ok(())));
+}
+
+#[tokio::test]
+async fn bursts_of_blocks_reuse_their_connections_and_the_surplus_is_closed_later() {
+    const BURST: usize = 40;
+    let gated = Gated::start(ServerSettings::default(), patient()).await;
+    let remote = &gated.machines.remote;
+    let relay = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("an address");
+    remote.moved(&relay.local_addr().expect("bound").to_string());
+
+    let server = gated.machines.serving.address;
+    let closed = Arc::new(Semaphore::new(0));
+    let counter = closed.clone();
+    // A further connection is refused.
+    tokio::spawn(async move {
+        for _ in 0..BURST {
+            let (mut caller, _) = relay.accept().await.expect("a connection");
+            let mut server = tokio::net::TcpStream::connect(server).await.expect("the server");
+            let counter = counter.clone();
+            tokio::spawn(async move {
+                let _ = tokio::io::copy_bidirectional(&mut caller, &mut server).await;
+                counter.add_permits(1);
+            });
+        }
+    });
+
+    // Time stands still while a blocking task runs.
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    tokio::time::pause();
+    tokio::task::spawn_blocking(move || resumed.recv());
+    for _ in 0..2 {
+        let writes =
+            (0..BURST).map(|_| remote.write_block(remote.device("d1").expect("a name"), block_write()));
+        let open = async {
+            while gated.waiting.load(Ordering::SeqCst) < BURST {
+                tokio::task::yield_now().await;
+            }
+            gated.open.add_permits(BURST);
+            Ok(())
+        };
+        tokio::try_join!(futures_util::future::try_join_all(writes), open).expect("written");
+    }
+
+    tokio::time::resume();
+    drop(resume);
+    let surplus = tokio::time::timeout(WAIT_TIMEOUT, closed.acquire_many(BURST as u32 - 16)).await;
+    assert!(surplus.is_ok());
 }

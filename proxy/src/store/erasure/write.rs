@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use kodiak_storage_api::fair::{FairSemaphore, Flow};
 use kodiak_storage_api::{BlockWrite, Health, NodeError, ObjectPath, Replica};
 use tokio::time::timeout;
 
@@ -56,7 +57,11 @@ fn holders(slots: &[Slot]) -> impl Iterator<Item = &Replica> + Clone {
 
 impl Fragments {
     /// Stores every fragment on its primary, or on a handoff if that fails.
-    pub(in crate::store) async fn write(self, block: Bytes) -> Result<(), StoreError> {
+    pub(in crate::store) async fn write(
+        self,
+        block: Bytes,
+        encoders: &FairSemaphore,
+    ) -> Result<(), StoreError> {
         let (code, devices) = (self.codec.code(), self.replicas.len());
         if devices < code.fragments() {
             let needed = code.fragments();
@@ -64,7 +69,7 @@ impl Fragments {
                 "erasure code {code} needs {needed} devices, but has {devices}"
             )));
         }
-        let writes = self.encode(self.owner.clone(), block).await?;
+        let writes = self.encode(self.owner.clone(), block, encoders).await?;
         let slots = self.place(&writes).await?;
         if !self.is_durable(&slots) {
             return Err(
@@ -153,8 +158,14 @@ impl Fragments {
         stored.len() >= code.write_quorum() && (survives_a_node(&stored) || !survives_a_node(&self.replicas))
     }
 
-    async fn encode(&self, owner: ObjectPath, block: Bytes) -> Result<Vec<BlockWrite>, StoreError> {
+    async fn encode(
+        &self,
+        owner: ObjectPath,
+        block: Bytes,
+        encoders: &FairSemaphore,
+    ) -> Result<Vec<BlockWrite>, StoreError> {
         let (codec, key) = (self.codec.clone(), self.key);
+        let flow = Flow::of_bucket(owner.account(), owner.container(), ());
         let encode = move || {
             let write = |(fragment, data): (usize, Bytes)| BlockWrite {
                 key: key.of_fragment(fragment),
@@ -167,7 +178,12 @@ impl Fragments {
         if self.len <= SMALL {
             return encode();
         }
-        tokio::task::spawn_blocking(encode)
+        let permit = encoders.acquire(flow).await;
+        let encode_with_permit = move || {
+            let _permit = permit;
+            encode()
+        };
+        tokio::task::spawn_blocking(encode_with_permit)
             .await
             .map_err(|error| StoreError::Unavailable(error.to_string()))?
     }

@@ -7,17 +7,15 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
-use kodiak_storage_api::fair::Flow;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::run_queue::RunQueue;
-use super::{CALLER, Caller};
+use super::run_queue::{Cost, RunQueue};
+use super::{TIME_SLICE, TURN, Turn};
+use crate::fair::Flow;
 
 /// A connection that keeps waking itself yields after this many polls.
 pub(super) const POLLS: usize = 4;
-/// While others wait, it also yields after this time.
-const TIME_SLICE: Duration = Duration::from_micros(200);
 /// A longer poll may have been interrupted by the operating system, and is charged only this much.
 const MAX_COST: Duration = Duration::from_millis(2);
 
@@ -40,8 +38,7 @@ pub(super) struct Task {
 struct State {
     phase: Phase,
     flow: Flow,
-    /// The microseconds of the last poll.
-    cost: u32,
+    cost: Cost,
     /// Its part of the window, or zero.
     weight: u32,
     queued_at: Option<Instant>,
@@ -52,6 +49,10 @@ struct Registration(Arc<Task>);
 
 impl Drop for Registration {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            // Other tasks of this thread would otherwise wait for the end of the turn.
+            TURN.set(None);
+        }
         let mut state = self.0.state.lock();
         state.phase = Phase::Dropped;
         let weight = std::mem::take(&mut state.weight);
@@ -61,7 +62,8 @@ impl Drop for Registration {
 }
 
 pub(super) async fn run<F: Future>(queue: Arc<RunQueue>, flow: Flow, mut future: Pin<&mut F>) -> F::Output {
-    let state = Mutex::new(State { phase: Phase::Idle, flow, cost: 0, weight: 0, queued_at: None });
+    let state =
+        Mutex::new(State { phase: Phase::Idle, flow, cost: Cost::default(), weight: 0, queued_at: None });
     let task = Arc::new(Task { queue, waker: AtomicWaker::new(), state });
     let _registration = Registration(task.clone());
     let waker = Waker::from(task.clone());
@@ -70,7 +72,7 @@ pub(super) async fn run<F: Future>(queue: Arc<RunQueue>, flow: Flow, mut future:
         let begun = task.begin_poll();
         for polls in 1.. {
             if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
-                CALLER.set(None);
+                TURN.set(None);
                 return Poll::Ready(output);
             }
             if task.end_poll(begun.elapsed(), polls) {
@@ -101,7 +103,8 @@ impl Task {
         let mut state = self.state.lock();
         state.phase = Phase::Polling;
         let waited = state.queued_at.take().map_or(Duration::ZERO, |since| now - since);
-        CALLER.set(Some(Caller { flow: state.flow, waited }));
+        let has_several_callers = self.queue.has_several_callers;
+        TURN.set(Some(Turn { flow: state.flow, waited, begun: now, has_several_callers }));
         now
     }
 
@@ -109,7 +112,8 @@ impl Task {
     ///
     /// hyper wakes its own task to pass on a request body. Tokio would take that for a yield, and wake an idle thread.
     fn end_poll(self: &Arc<Self>, took: Duration, polls: usize) -> bool {
-        let may_continue = polls < POLLS && (took < TIME_SLICE || !self.queue.is_contended());
+        let is_alone = || !self.queue.is_contended() && !(self.queue.has_several_callers)();
+        let may_continue = polls < POLLS && (took < TIME_SLICE || is_alone());
         let mut state = self.state.lock();
         let is_woken = state.phase == Phase::WokenWhilePolling;
         if is_woken && may_continue {
@@ -118,9 +122,9 @@ impl Task {
         }
 
         state.phase = Phase::Idle;
-        state.cost = took.min(MAX_COST).as_micros() as u32;
-        if let Some(caller) = CALLER.take() {
-            state.flow = caller.flow;
+        state.cost.record(took.min(MAX_COST).as_micros() as u32);
+        if let Some(turn) = TURN.take() {
+            state.flow = turn.flow;
         }
         let weight = std::mem::take(&mut state.weight);
         drop(state);

@@ -1,17 +1,19 @@
 //! Under a paused clock every poll has the same cost, so these tests count polls.
 
 use std::future::poll_fn;
-use std::net::Ipv4Addr;
+use std::io;
 use std::pin::pin;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::task::{JoinSet, yield_now};
 
 use super::task::POLLS;
 use super::*;
 
-const PEER: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+const PEER: Flow = Flow([0; 3]);
+const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// Wakes itself until it has been polled this many times.
 fn work(mut polls: usize) -> impl Future<Output = ()> {
@@ -48,7 +50,7 @@ struct Server {
 
 impl Server {
     fn new() -> Server {
-        Server { scheduler: Arc::new(Scheduler::with(|| true)), connections: JoinSet::new() }
+        Server { scheduler: Arc::new(Scheduler::new(|| true)), connections: JoinSet::new() }
     }
 
     fn connect(&mut self, connection: impl Future<Output = ()> + Send + 'static) -> tokio::task::AbortHandle {
@@ -63,7 +65,7 @@ impl Server {
             let counts = counts.clone();
             self.connect(async move {
                 loop {
-                    let is_served = identify(account, "key", "bucket").is_ok();
+                    let is_served = charge_to(Flow::new(account, "key", "bucket")).unwrap() <= MAX_WAIT;
                     let count = if is_served { &counts.served } else { &counts.refused };
                     count.fetch_add(1, Ordering::Relaxed);
                     work(POLLS + 1).await;
@@ -114,7 +116,7 @@ async fn only_the_caller_with_a_long_wait_is_refused() {
 #[tokio::test(start_paused = true)]
 async fn a_lone_caller_gets_a_wider_window_that_is_still_bounded() {
     let mut passed = Vec::new();
-    for scheduler in [Scheduler::with(|| true), Scheduler::with(|| false)] {
+    for scheduler in [Scheduler::new(|| true), Scheduler::new(|| false)] {
         let mut server = Server { scheduler: Arc::new(scheduler), connections: JoinSet::new() };
         let flood = server.load("flood", 2000);
         flood.wait_for_more(4000).await;
@@ -132,7 +134,7 @@ async fn connections_that_wait_are_cancelled_or_panic_leave_the_window() {
     for number in 0..900 {
         let connection = server.connect(async move {
             for step in 0..20 {
-                identify("account", &(number % 5).to_string(), "").ok();
+                charge_to(Flow::new("account", number % 5, ()));
                 work(1 + (number + step) % 9).await;
                 tokio::spawn(async {}).await.unwrap();
             }
@@ -156,8 +158,95 @@ async fn connections_that_wait_are_cancelled_or_panic_leave_the_window() {
 
 #[tokio::test]
 async fn a_future_that_wakes_itself_runs_on_but_cannot_starve_others() {
-    let scheduler = Scheduler::new();
+    let scheduler = Scheduler::new(|| false);
     assert!(scheduler.run(PEER, pin!(work(POLLS))).now_or_never().is_some());
     assert!(scheduler.run(PEER, pin!(work(POLLS + 1))).now_or_never().is_none());
     scheduler.run(PEER, pin!(work(1000))).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_caller_passes_requests_whose_long_poll_follows_short_ones() {
+    let mut server = Server::new();
+    let listings = Arc::new(Counts::default());
+    for _ in 0..32 {
+        let listings = listings.clone();
+        server.connect(async move {
+            charge_to(Flow::new("flood", (), ()));
+            loop {
+                for _ in 0..3 {
+                    tokio::spawn(async {}).await.unwrap();
+                }
+                tokio::time::advance(Duration::from_millis(1)).now_or_never();
+                listings.served.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+    }
+    listings.wait_for_more(100).await;
+
+    let quiet = server.load("quiet", 1);
+    for _ in 0..100 {
+        let before = listings.served();
+        quiet.wait_for_more(1).await;
+        let waited_for = listings.served() - before;
+        assert!(waited_for <= 8, "{waited_for}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_quiet_flows_of_one_account_do_not_starve_the_queue() {
+    let mut server = Server::new();
+    let scattered = Arc::new(Counts::default());
+    for bucket in 0..2000 {
+        let scattered = scattered.clone();
+        server.connect(async move {
+            loop {
+                charge_to(Flow::new("scattered", "key", bucket));
+                scattered.served.fetch_add(1, Ordering::Relaxed);
+                work(POLLS + 1).await;
+            }
+        });
+    }
+    let other = server.load("other", 200);
+    scattered.wait_for_more(4000).await;
+
+    let before = other.served();
+    scattered.wait_for_more(4000).await;
+    let served = other.served() - before;
+    assert!(served > 3000, "{served}");
+}
+
+/// Accepts one byte at a time, and takes a whole time slice for each.
+struct SlowSocket(Arc<AtomicUsize>);
+
+impl AsyncWrite for SlowSocket {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, _: &[u8]) -> Poll<io::Result<usize>> {
+        tokio::time::advance(TIME_SLICE).now_or_never();
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Poll::Ready(Ok(1))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_write_yields_after_its_time_slice_unless_it_is_alone() {
+    for (scheduler, first_turn) in [(Scheduler::new(|| true), 1), (Scheduler::new(|| false), 100)] {
+        let written = Arc::new(AtomicUsize::new(0));
+        let mut socket = YieldingWrites::new(SlowSocket(written.clone()));
+        let write = pin!(socket.write_all(&[0; 100]));
+        let mut transfer = pin!(scheduler.run(PEER, write));
+
+        let finished = transfer.as_mut().now_or_never();
+        assert_eq!(written.load(Ordering::Relaxed), first_turn);
+        if finished.is_none() {
+            transfer.await.unwrap();
+        }
+        assert_eq!(written.load(Ordering::Relaxed), 100);
+    }
 }
