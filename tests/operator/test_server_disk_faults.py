@@ -146,7 +146,11 @@ def test_attaching_an_old_volume_leaves_an_earlier_schedule_its_quota(cloud):
     assert attachments.isdisjoint(cloud.ids("attachments", volume_id=root))
     warned.append(["warnings" in server.protection() for server in (first, second)])
 
-    assert warned == [[False, True], [False, True]]
+    # A rebuild leaves the volume without an attachment for a while.
+    first.act("rebuild", imageRef=cloud.image)
+    warned.append(["warnings" in server.protection() for server in (first, second)])
+
+    assert warned == [[False, True]] * 3
 
 
 @pytest.mark.usefixtures("ten_more_backups")

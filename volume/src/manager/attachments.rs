@@ -62,10 +62,6 @@ impl Volumes {
             )));
         }
         let mode = if volume.readonly == Some(true) { Some("ro".into()) } else { new.mode.clone() };
-
-        // The age of the attachment ranks the server's backup schedule in the quota, and a move must not change that.
-        let previous = others.iter().rfind(|other| moves && same(other));
-        let created_at = previous.map_or_else(Timestamp::now, |it| Timestamp(it.created_at.0 + 1));
         let attachment = Attachment {
             id: new_id(),
             project_id: volume.project_id.clone(),
@@ -78,7 +74,7 @@ impl Volumes {
             connector: None,
             connection: None,
             attached_at: None,
-            created_at,
+            created_at: Timestamp::now(),
             by_compute: new.by_compute,
         };
         attachment.insert(db).await?;

@@ -5,7 +5,9 @@
 //!
 //! A request that chooses a schedule or its volume type is refused. A schedule that is only inherited, from a backup or
 //! the default type, blocks no request. Its volume or server shows a warning instead, and it gets only the quota that
-//! earlier schedules leave.
+//! the others leave.
+//!
+//! Every check stores a reservation for each schedule that fits, and the next check serves those first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +23,10 @@ use serde_json::Value;
 
 use super::{QUOTAS, Volumes};
 use crate::model::{
-    Attachment, Backup, BackupStatus, COMMON_SCHEDULE, SCHEDULE_OF_TYPE, SERVER_BACKUP, Schedule, Transfer,
-    Volume, VolumeType, is_scheduled, schedule_of,
+    Attachment, Backup, BackupStatus, COMMON_SCHEDULE, SCHEDULE_OF_TYPE, SERVER_BACKUP, Schedule, Volume,
+    VolumeType, is_scheduled, schedule_of,
 };
+use crate::store::reservations::{self, Reservation, Reservations, Series};
 
 const COUNT: &str = "backups";
 const SIZE: &str = "backup_gigabytes";
@@ -44,11 +47,13 @@ pub struct ServerSchedule {
     is_set: bool,
 }
 
-/// The backups that one schedule creates of the volume with this ID.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Series {
-    OfVolume(String),
-    OfServer(String),
+/// The order in which schedules get quota.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    Reserved,
+    /// It needs more than it has reserved.
+    Grown,
+    Unreserved,
 }
 
 impl Series {
@@ -96,9 +101,10 @@ struct Forecast {
     /// The backup quotas that have a limit.
     quotas: Vec<Usage>,
     sizes: BTreeMap<String, i64>,
-    /// When each volume came into the project, or to its server. A schedule that is set later is checked against all
-    /// others, so it needs no time of its own.
+    reserved: Reservations,
+    /// When each volume was created, or attached to its server. It orders schedules of the same [`Priority`].
     since: BTreeMap<Series, Timestamp>,
+    /// The newest first.
     backups: Vec<Backup>,
     kept: BTreeMap<Series, i64>,
     /// The count and the size of backups that are in neither of the above.
@@ -113,6 +119,7 @@ impl Forecast {
         let mut forecast = Forecast {
             quotas,
             sizes: BTreeMap::new(),
+            reserved: Reservations::new(),
             since: BTreeMap::new(),
             backups: Vec::new(),
             kept: BTreeMap::new(),
@@ -122,19 +129,17 @@ impl Forecast {
             return Ok(forecast);
         }
 
+        forecast.reserved = reservations::read(db, project).await?;
         forecast.backups = Select::<Backup>::new().equal("project_id", project).all(db).await?;
+        forecast.backups.sort_by_key(|backup| std::cmp::Reverse(backup.created_at));
         let types = Select::<VolumeType>::new().all(db).await?;
-        let transfers = Select::<Transfer>::new().equal("destination_id", project).all(db).await?;
         for volume in Select::<Volume>::new().equal("project_id", project).all(db).await? {
             let of_type =
                 || types.iter().find(|kind| kind.id == volume.volume_type_id)?.spec(SCHEDULE_OF_TYPE);
             if let Some(Ok(kept)) = schedule_of(&volume.metadata).or_else(of_type).map(most_kept) {
                 forecast.kept.insert(Series::OfVolume(volume.id.clone()), kept);
             }
-
-            let arrivals = transfers.iter().filter(|it| it.volume_id == volume.id).map(|it| it.created_at);
-            let since = arrivals.max().unwrap_or(volume.created_at);
-            forecast.since.insert(Series::OfVolume(volume.id.clone()), since);
+            forecast.since.insert(Series::OfVolume(volume.id.clone()), volume.created_at);
             forecast.sizes.insert(volume.id, volume.size);
         }
         Ok(forecast)
@@ -160,28 +165,73 @@ impl Forecast {
         all.map(|(count, size)| count.saturating_mul(cost(quota, size))).fold(0, i64::saturating_add)
     }
 
-    /// Leaves out the schedules that do not fit. Earlier ones come first, so that an inherited one displaces none.
-    fn fitting(&self) -> Forecast {
-        let taken = |quota: &Usage| self.lasting().map(|backup| cost(quota, backup.size)).sum::<i64>();
-        let mut free: Vec<i64> = self.quotas.iter().map(|quota| quota.limit - taken(quota)).collect();
-        let mut kept = BTreeMap::new();
-
-        let mut in_order: Vec<&Series> = self.kept.keys().filter(|series| self.has(series)).collect();
-        in_order.sort_by_key(|series| self.since.get(*series).copied().unwrap_or(Timestamp(i64::MAX)));
-
-        for series in in_order {
+    /// What each schedule needs, in the order in which they get it.
+    fn demands(&self) -> Vec<(&Series, Reservation)> {
+        let demands = self.kept.iter().filter_map(|(series, &count)| {
             let (Series::OfVolume(volume) | Series::OfServer(volume)) = series;
-            let Some(&size) = self.sizes.get(volume) else { continue };
-            let count = self.kept[series];
-            let needs = self.quotas.iter().map(|quota| count.saturating_mul(cost(quota, size)));
-            let rest: Vec<i64> =
-                free.iter().zip(needs).map(|(free, needs)| free.saturating_sub(needs)).collect();
-            if rest.iter().all(|rest| *rest >= 0) {
-                free = rest;
-                kept.insert(series.clone(), count);
+            let size = *self.sizes.get(volume)?;
+            (count > 0).then_some((series, Reservation { count, size }))
+        });
+
+        let mut demands: Vec<_> = demands.collect();
+        demands.sort_by_key(|&(series, needed)| {
+            let priority = match self.reserved.get(series) {
+                Some(old) if needed.count <= old.count && needed.size <= old.size => Priority::Reserved,
+                Some(_) => Priority::Grown,
+                None => Priority::Unreserved,
+            };
+            (priority, self.since.get(series).copied().unwrap_or(Timestamp(i64::MAX)))
+        });
+        demands
+    }
+
+    /// The reservations of the schedules that fit.
+    fn reserve(&self) -> Reservations {
+        let mut existing: BTreeMap<Series, Vec<i64>> = BTreeMap::new();
+        for backup in &self.backups {
+            if let Some(series) = Series::of(backup) {
+                existing.entry(series).or_default().push(backup.size);
             }
         }
+        // A schedule keeps these backups even if it does not fit, so no other can have their quota.
+        let held = |quota: &Usage, series: &Series| -> i64 {
+            let newest = existing.get(series).into_iter().flatten().zip(0..self.kept[series]);
+            newest.map(|(size, _)| cost(quota, *size)).sum()
+        };
+        let unused = |quota: &Usage| {
+            let lasting: i64 = self.lasting().map(|backup| cost(quota, backup.size)).sum();
+            let scheduled: i64 = self.kept.keys().map(|series| held(quota, series)).sum();
+            quota.limit - lasting - scheduled
+        };
+
+        let mut free: Vec<i64> = self.quotas.iter().map(unused).collect();
+        let mut reserved = Reservations::new();
+        for (series, needed) in self.demands() {
+            let more =
+                |quota: &Usage| needed.count.saturating_mul(cost(quota, needed.size)) - held(quota, series);
+            let rest: Vec<i64> =
+                free.iter().zip(&self.quotas).map(|(free, quota)| free.saturating_sub(more(quota))).collect();
+            if rest.iter().all(|rest| *rest >= 0) {
+                free = rest;
+                reserved.insert(series.clone(), needed);
+            }
+        }
+        reserved
+    }
+
+    /// Leaves out the schedules that do not fit.
+    fn fitting(&self) -> Forecast {
+        let kept = self.reserve().into_iter().map(|(series, reserved)| (series, reserved.count)).collect();
         Forecast { kept, ..self.clone() }
+    }
+
+    /// Keeps the reservations of servers while the compute service cannot be asked.
+    fn assume_server_schedules(&mut self) {
+        for (series, reserved) in &self.reserved {
+            if matches!(series, Series::OfServer(_)) {
+                self.kept.entry(series.clone()).or_insert(reserved.count);
+            }
+        }
     }
 
     /// Fails if one of these schedules does not fit.
@@ -241,7 +291,6 @@ pub(super) async fn admit(db: &mut Write, project: &str, metadata: &Attributes, 
 
     let Forecast { quotas, sizes, backups: mut exempt, .. } = Forecast::read(db, project).await?;
     let mut seen = BTreeSet::new();
-    exempt.sort_by_key(|backup| std::cmp::Reverse(backup.created_at));
     // The backups of a deleted volume are never replaced.
     exempt.retain(|backup| sizes.contains_key(&backup.volume_id));
     exempt.retain(|backup| {
@@ -259,19 +308,38 @@ pub(super) async fn admit(db: &mut Write, project: &str, metadata: &Attributes, 
 }
 
 impl Volumes {
+    /// Also updates the stored reservations.
     async fn forecast(&self, project: &str) -> Result<Forecast> {
         let mut forecast = Forecast::read(&mut *self.db.read().await?, project).await?;
+        if forecast.quotas.is_empty() {
+            return Ok(forecast);
+        }
+
         // Backups must stay possible while the compute service is down.
-        if !forecast.quotas.is_empty()
-            && let Err(error) = self.add_server_schedules(project, &mut forecast).await
+        if let Err(error) = self.add_server_schedules(project, &mut forecast).await {
+            tracing::warn!(%error, project, "failed to read the backup schedules of servers; using their reservations");
+            forecast.assume_server_schedules();
+        }
+
+        // A request that only reads must work while the database refuses writes.
+        if let Err(error) =
+            reservations::replace(&self.db, project, &forecast.reserved, &forecast.reserve()).await
         {
-            tracing::warn!(%error, project, "the check of the backup quota leaves out the schedules of servers");
+            tracing::warn!(%error, project, "failed to store the reservations of backup quota");
         }
         Ok(forecast)
     }
 
+    /// Protects the schedules that fit now. Call it before an unchecked change makes an older volume need more quota.
+    pub(super) async fn reserve_backup_quota(&self, project: &str) -> Result<()> {
+        self.forecast(project).await.map(drop)
+    }
+
     async fn add_server_schedules(&self, project: &str, forecast: &mut Forecast) -> Result<()> {
-        let Some(compute) = self.compute.get() else { return Ok(()) };
+        let Some(compute) = self.compute.get() else {
+            forecast.assume_server_schedules();
+            return Ok(());
+        };
         let attachments = Select::<Attachment>::new().equal("project_id", project);
         let attachments = attachments.all(&mut *self.db.read().await?).await?;
 

@@ -79,6 +79,8 @@ impl Volumes {
 
     /// Takes the volume that is offered.
     pub async fn accept(&self, who: &Who, id: &str, key: &str) -> Result<Transfer> {
+        self.reserve_backup_quota(&who.project).await?;
+
         let mut db = self.db.write().await?;
         let mut transfer: Transfer = get(&mut db, "transfer", id).await?;
         let right = hash(id, key).as_bytes().ct_eq(transfer.auth_hash.as_bytes());
@@ -112,10 +114,6 @@ impl Volumes {
         transfer.accepted = true;
         transfer.destination_id = Some(who.project.clone());
         transfer.update(&mut db).await?;
-
-        // The backup quota needs the time of the acceptance. No client sees this row, because none learns its ID.
-        let receipt = Transfer { id: new_id(), created_at: Timestamp::now(), ..transfer.clone() };
-        receipt.insert(&mut db).await?;
         db.commit().await?;
         Ok(transfer)
     }

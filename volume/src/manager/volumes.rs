@@ -257,6 +257,8 @@ impl Volumes {
 
     /// Begins to make a volume larger. `used` says whether it may be used meanwhile.
     pub async fn extend(&self, seen: &Volume, size: i64, (used, who): (bool, &Who)) -> Result<()> {
+        self.reserve_backup_quota(&seen.project_id).await?;
+
         let mut db = self.db.write().await?;
         let mut volume = again(&mut db, seen).await?;
         if size <= volume.size {

@@ -48,7 +48,7 @@ record! {
         pub connection: Option<String>,
         /// Since when they use it.
         pub attached_at: Option<Timestamp>,
-        /// Since when it is there. One that takes over from another of its server is dated just after that one.
+        /// Since when it is there.
         pub created_at: Timestamp,
         /// Whether the compute service created it.
         pub by_compute: bool,

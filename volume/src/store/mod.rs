@@ -1,5 +1,6 @@
 //! The SQL that records do not write by themselves.
 
+pub mod reservations;
 mod summary;
 mod totals;
 pub mod undamaged;
@@ -25,6 +26,7 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 7, sql: include_str!("../../migrations/0007.sql") },
     Migration { version: 8, sql: include_str!("../../migrations/0008.sql") },
     Migration { version: 9, sql: include_str!("../../migrations/0009.sql") },
+    Migration { version: 10, sql: include_str!("../../migrations/0010.sql") },
 ];
 
 /// So many ids at most are asked for in one query.

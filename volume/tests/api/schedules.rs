@@ -230,6 +230,72 @@ async fn a_transferred_schedule_gets_only_the_quota_that_earlier_ones_leave() {
     .await;
 }
 
+async fn fits(cloud: &Cloud, volume: &str) -> bool {
+    let shown = cloud.get(&format!("/v3/volumes/{volume}/protection"), ALICE).await;
+    assert_eq!(shown.status, 200);
+    !shown.body.to_string().contains("does not fit")
+}
+
+async fn extend(cloud: &Cloud, volume: &str, size: u32) {
+    // The service's first check of schedules can come late, and then has the volume for a while.
+    let action = json!({ "os-extend": { "new_size": size } });
+    until(|| cloud.act(volume, ALICE, action.clone()), |status| *status == 202).await;
+    cloud.wait(ALICE, &format!("volumes/{volume}"), "available").await;
+}
+
+#[tokio::test]
+async fn an_extended_volume_gets_only_the_quota_that_other_schedules_leave() {
+    on_each_cloud(async |cloud| {
+        set_quota(cloud, json!({ "backup_gigabytes": 10 })).await;
+        let scheduled = json!({ "size": 1, "metadata": { KEY: "daily=3" } });
+        let old = cloud.make(ALICE, "volumes", scheduled.clone()).await;
+        let new = cloud.make(ALICE, "volumes", scheduled).await;
+
+        extend(cloud, &old, 3).await;
+        assert_eq!([fits(cloud, &old).await, fits(cloud, &new).await], [false, true]);
+
+        // Growth that fits does not let the older schedule back in.
+        extend(cloud, &new, 2).await;
+        assert_eq!([fits(cloud, &old).await, fits(cloud, &new).await], [false, true]);
+
+        set_quota(cloud, json!({ "backup_gigabytes": 15 })).await;
+        assert_eq!([fits(cloud, &old).await, fits(cloud, &new).await], [true, true]);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_backups_of_a_schedule_that_does_not_fit_still_take_quota() {
+    on_each_cloud(async |cloud| {
+        let large = cloud.volume(ALICE).await;
+        cloud
+            .make(ALICE, "backups", json!({ "volume_id": large, "metadata": { "scheduled": "true" } }))
+            .await;
+        assert_eq!(set(cloud, &large, json!({ KEY: "daily=6" })).await, 200);
+        let small = cloud.make(ALICE, "volumes", json!({ "size": 1, "metadata": { KEY: "daily=3" } })).await;
+
+        set_quota(cloud, json!({ "backups": 3 })).await;
+        assert!(!fits(cloud, &small).await);
+        set_quota(cloud, json!({ "backups": 5 })).await;
+        assert!(fits(cloud, &small).await);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_schedule_of_a_type_cannot_change_while_a_volume_has_it() {
+    on_each_cloud(async |cloud| {
+        let kind = cloud.post("/v3/types", ADMIN, json!({ "volume_type": { "name": "kept" } })).await;
+        let path = format!("/v3/types/{}/extra_specs", kind.body["volume_type"]["id"].as_str().unwrap());
+        cloud.make(ALICE, "volumes", json!({ "size": 1, "volume_type": "kept" })).await;
+
+        let refused =
+            cloud.post(&path, ADMIN, json!({ "extra_specs": { "backup:schedule": "daily=9" } })).await;
+        assert!(refused.body.to_string().contains("in use"), "{refused:?}");
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn an_upgrade_does_not_apply_an_ignored_key_to_existing_backups() {
     on_each_database(async |db| {
