@@ -175,6 +175,7 @@ pub enum Work {
         ballot: Timestamp,
     },
     /// See to it that there is an object where a row says so that came from another replica.
+    /// Also completes the change in a journal record whose coordinator may have crashed.
     Listed {
         /// The object.
         path: ObjectPath,

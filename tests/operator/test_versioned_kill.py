@@ -5,6 +5,7 @@ import itertools
 import random
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from botocore.exceptions import BotoCoreError
 from framework import wait_until
 
@@ -80,3 +81,25 @@ def test_acknowledged_versions_survive_a_kill(new_node):
     used = sum(it["Size"] for it in versions)
     wait_until("the bucket's totals are exact", bucket_totals, accept=lambda it: it == (len(current), used))
     wait_until("the account's size is exact", lambda: totals("Account", "")[1], accept=lambda it: it == used)
+
+
+@pytest.mark.long
+def test_a_size_that_a_kill_has_inflated_corrects_itself(new_node):
+    def is_inflated(node):
+        headers = node.swift()("HEAD", f"/{BUCKET}").headers
+        return int(headers["X-Container-Bytes-Used"]) // FIRST > int(headers["X-Container-Object-Count"])
+
+    def inflated_node():
+        node = new_node().up("--services", "none")
+        node.s3().create_bucket(Bucket=BUCKET)
+        node.s3().put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
+        # With a quota, no PUT is queued, so the next start scans nothing.
+        node.swift()("POST", f"/{BUCKET}", headers={"X-Container-Meta-Quota-Bytes": str(1 << 30)})
+        kill_during_puts(node)
+        if is_inflated(node.up()):
+            return node
+        node.kill()
+        return None
+
+    node = wait_until("a kill interrupts a fold", inflated_node, 300)
+    wait_until("each first version counts once", lambda: not is_inflated(node), 300, interval=1)

@@ -250,7 +250,11 @@ impl Worker {
 
 impl Store {
     /// Whether the item is done.
-    async fn perform(self: &Arc<Self>, work: Work, device: DeviceIndex) -> Result<bool, StoreError> {
+    pub(super) async fn perform(
+        self: &Arc<Self>,
+        work: Work,
+        device: DeviceIndex,
+    ) -> Result<bool, StoreError> {
         match work {
             Work::Totals { info } => {
                 self.look_at_size(&info);
@@ -261,7 +265,11 @@ impl Store {
                 self.reap_account(&account).await.map(|()| true)
             }
             Work::Reap { .. } => Ok(false),
-            Work::Row { path, policy, .. } | Work::Listed { path, policy } => {
+            Work::Row { path, policy, .. } => self.list_object(&path, policy).await.map(|()| true),
+            Work::Listed { path, policy } => {
+                if !Box::pin(self.fold_in_background(&path, policy)).await? {
+                    return Ok(false);
+                }
                 self.list_object(&path, policy).await.map(|()| true)
             }
             Work::Container { path } => {

@@ -18,6 +18,7 @@ use crate::engine::index::{
     BlockEntry, Family, Index, OBJECT_KEY, ObjectEntry, WriteBatch, block_key, decode, encode,
     location_bytes, object_key,
 };
+use crate::engine::journals::Journals;
 use crate::engine::needle::{self, Kind, Location, ObjectMeta};
 use crate::engine::volume::VolumeSet;
 use crate::replica::digests::{block_place, object_place};
@@ -62,7 +63,7 @@ pub struct FreedValue {
 pub enum Unlisted {
     /// A version that came without a row.
     Object(ObjectPath, PolicyIndex, Timestamp),
-    /// A row that came from another replica of its container.
+    /// A row that came from another replica of its container, or a journal record that a checkpoint found.
     Copied(ObjectPath, PolicyIndex),
     /// A container whose account was told its totals, or has them from another replica.
     Container(String),
@@ -93,6 +94,7 @@ pub struct Applier {
     usage: Mutex<HashMap<u32, VolumeUse>>,
     /// Bytes of metadata records that were written since compaction last looked for garbage among them.
     pub new_metadata: AtomicU64,
+    pub(super) journals: Journals,
 }
 
 impl Applier {
@@ -109,7 +111,13 @@ impl Applier {
         }
         iterator.status().map_err(|error| index.failed(error))?;
         drop(iterator);
-        Ok(Applier { index, volumes, usage: Mutex::new(usage), new_metadata: 0.into() })
+        Ok(Applier {
+            index,
+            volumes,
+            usage: Mutex::new(usage),
+            new_metadata: 0.into(),
+            journals: Journals::default(),
+        })
     }
 
     /// What the index has of an object.
@@ -139,6 +147,7 @@ impl Applier {
                 self.leave_behind(batch, new, &old)?;
             }
         }
+        self.journals.track(new);
         let live = new.version.live();
         let entry = ObjectEntry {
             location: new.location,
@@ -188,7 +197,7 @@ impl Applier {
     }
 
     /// Once for some seconds.
-    fn queue_look(&self, batch: &mut WriteBatch, path: &str, at: Timestamp, value: &Unlisted) {
+    pub(super) fn queue_look(&self, batch: &mut WriteBatch, path: &str, at: Timestamp, value: &Unlisted) {
         let seconds = at.seconds() / LOOK_AGAIN * LOOK_AGAIN;
         let id = [&Timestamp::from_micros(seconds * 1_000_000, 0).to_bytes()[..], path.as_bytes()].concat();
         batch.put_cf(self.index.family(Family::Unlisted), id, encode(value));

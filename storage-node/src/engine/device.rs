@@ -481,6 +481,7 @@ impl Device {
             position <= Checkpoint::at(*self.shared.applied.lock()),
             "it covers only indexed records"
         );
+        applier.queue_journals()?;
         let (covered, sequence) = (sources.begin_flush(), applier.index.sequence());
         applier.index.flush()?;
         self.folder.renew_index_token(sequence).map_err(failed)?;

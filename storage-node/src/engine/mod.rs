@@ -13,6 +13,7 @@ pub(crate) mod group;
 pub(crate) mod health;
 pub(crate) mod index;
 pub(crate) mod index_location;
+mod journals;
 pub(crate) mod needle;
 pub(crate) mod private;
 mod queue;

@@ -4,7 +4,7 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use kodiak_storage_api::{Begins, DeviceIndex, StorageNode, Work, WorkKind};
+use kodiak_storage_api::{Begins, DeviceIndex, Pending, StorageNode, Version, Work, WorkKind};
 
 use crate::cluster::Cluster;
 
@@ -116,4 +116,33 @@ async fn versions_without_a_row_wait_for_somebody_who_looks_for_it() {
     let ids = items.into_iter().map(|item| item.id).collect();
     cluster.nodes[2].finish_work(D, WorkKind::Rows, ids).await.unwrap();
     assert_eq!(queued(&cluster).await, []);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_checkpoint_queues_the_journal_records_that_were_not_replaced() {
+    let mut cluster = three(&[]).await;
+    for path in ["a/c/abandoned", "a/c/folded"] {
+        let mut write = cluster.object(path, b"x");
+        let Version::Live(record) = &mut write.version else { panic!("the write is no delete") };
+        record.listing = Pending::Add.fields(true);
+        cluster.nodes[2].write_object(D, write).await.unwrap();
+    }
+    cluster.nodes[2].write_object(D, cluster.object("a/c/folded", b"x")).await.unwrap();
+
+    let queued = async |cluster: &Cluster| {
+        let items = cluster.nodes[2].next_work(D, WorkKind::Rows, u64::MAX, 10).await.unwrap();
+        let names = items.into_iter().filter_map(|item| match item.work {
+            Work::Listed { path, .. } => Some(path.object().to_owned()),
+            _ => None,
+        });
+        names.collect::<Vec<_>>()
+    };
+    assert!(queued(&cluster).await.is_empty(), "a write does not pay for the queue");
+
+    cluster.nodes[2].checkpoint().unwrap();
+    assert_eq!(queued(&cluster).await, ["abandoned"]);
+
+    cluster.restart(2, forget_index);
+    cluster.nodes[2].checkpoint().unwrap();
+    assert_eq!(queued(&cluster).await, ["abandoned"], "a replay finds it too");
 }

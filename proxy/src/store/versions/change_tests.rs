@@ -1,11 +1,15 @@
 //! Journal records whose coordinator has crashed or stalled, and clusters that cannot use them yet.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use kodiak_storage_api::{Entry, Layout, ListQuery, ObjectPath, ObjectRecord, Pending, Version, VersionId};
+use kodiak_storage_api::{
+    Clock, DeviceIndex, Entry, Layout, ListQuery, ObjectPath, ObjectRecord, Pending, Version, VersionId, Work,
+};
 
 use super::change::{Plan, link_to};
+use super::deferred_tests::bytes_used;
 use super::journal::{KeyState, Step};
 use super::{
     ENABLED, Mode, VersionEntry, VersionMarker, VersionQuery, Versioning, WhichVersion, version_path,
@@ -125,6 +129,36 @@ async fn a_committed_put_is_visible_everywhere_before_its_version_is_stored() {
         assert!(!is_pending(&store).await);
         assert_eq!(length(store.open_version(&path(), POLICY, id).await).await, len);
         assert_eq!(listed(&store).await, [(9, true), (len as u64, false), (5, false)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_worker_folds_an_abandoned_put_so_that_it_counts_once() {
+    for is_applied in [false, true] {
+        let Fixture { mut store, node } = versioned().await;
+        let epoch = store.clock.wall_micros() + 1_000_000;
+        let start = tokio::time::Instant::now();
+        let wall = move || epoch + start.elapsed().as_micros() as u64;
+        Arc::get_mut(&mut store).unwrap().clock = Arc::new(Clock::with_wall(1, Arc::new(wall)));
+        let work = || store.perform(Work::Listed { path: path(), policy: POLICY }, DeviceIndex(0));
+
+        let (id, key) = crashed_put(&store, LARGE).await;
+        assert_eq!(work().await, Ok(false), "its coordinator may still be running");
+        tokio::time::advance(Duration::from_secs(120)).await;
+
+        if is_applied {
+            store.apply_steps(&key).await.unwrap();
+            assert_eq!(bytes_used(&store).await, 2 * LARGE as u64);
+        } else {
+            node.set_full(true).await;
+            assert_eq!(work().await, Ok(false));
+            node.set_full(false).await;
+        }
+
+        assert_eq!(work().await, Ok(true));
+        assert!(!is_pending(&store).await);
+        assert_eq!(bytes_used(&store).await, LARGE as u64);
+        assert_eq!(length(store.open_version(&path(), POLICY, id).await).await, LARGE);
     }
 }
 

@@ -25,7 +25,7 @@ async fn ballots(fixture: &Fixture) -> Vec<Timestamp> {
     fixture.node.contents().await.objects.iter().map(|(_, _, stored, _)| stored.stamp.ballot).collect()
 }
 
-async fn bytes_used(store: &SharedStore) -> u64 {
+pub(super) async fn bytes_used(store: &SharedStore) -> u64 {
     let info = store.container("a", "c").await.unwrap();
     info.stats.bytes + store.version_bytes(&info).await.unwrap()
 }

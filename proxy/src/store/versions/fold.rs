@@ -68,9 +68,39 @@ impl Store {
         Ok(key)
     }
 
-    pub(super) async fn fold_abandoned(&self, key: &KeyState) {
+    fn is_abandoned(&self, key: &KeyState) -> bool {
         let age = || self.clock.wall_micros().abs_diff(key.stamp.unwrap_or_default().origin.micros());
-        if !key.pending || Duration::from_micros(age()) < ABANDONED {
+        key.pending && Duration::from_micros(age()) >= ABANDONED
+    }
+
+    /// Cleans up after a crashed coordinator without a reader. Returns false if it must be called again later.
+    pub(in crate::store) async fn fold_in_background(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+    ) -> Result<bool, StoreError> {
+        let fold = async {
+            if !self.read_key(path, policy, false).await?.pending {
+                return Ok(true);
+            }
+            let key = self.read_key(path, policy, true).await?;
+            if !self.is_abandoned(&key) {
+                return Ok(false);
+            }
+            self.apply_steps(&key).await?;
+            self.clear_journal(&key).await.map(|()| true)
+        };
+
+        match fold.await {
+            Err(StoreError::Full) => Ok(false),
+            // A retry would not help. Repair queues a damaged record again when it replaces it.
+            Err(StoreError::NoContainer | StoreError::Corrupt(_)) => Ok(true),
+            folded => folded,
+        }
+    }
+
+    pub(super) async fn fold_abandoned(&self, key: &KeyState) {
+        if !self.is_abandoned(key) {
             return;
         }
         let folded = Box::pin(async { self.fold(&self.read_key(&key.path, key.policy, true).await?).await });
