@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use hyper::{Method, Request, StatusCode, Uri};
 use kodiak_auth::Secret;
@@ -97,18 +97,23 @@ impl Target {
             let response = sent.with_context(|| format!("cannot reach {}", client.endpoint))?;
             let status = response.status();
             let body = response.bytes().await.context("cannot read the response")?;
-            if !status.is_success() {
-                let unknown = || format!("{} responded with {status}", client.endpoint);
-                let error = AdminClient::describe_error(&body).unwrap_or_else(unknown);
-                if status == StatusCode::SERVICE_UNAVAILABLE && !error.contains("rate limit") {
-                    let advice = "Run `kodiak status` on a node to see whether nodes or disks are down";
-                    bail!("{}. {advice}.", error.trim_end_matches('.'));
-                }
-                bail!(error);
-            }
+            ensure!(status.is_success(), describe_failure(&client.endpoint, status, &body));
             Ok(body.to_vec())
         })
     }
+}
+
+fn describe_failure(endpoint: &Uri, status: StatusCode, body: &[u8]) -> String {
+    let error =
+        AdminClient::describe_error(body).unwrap_or_else(|| format!("{endpoint} responded with {status}"));
+
+    // A rate limit and overload share this code, and their messages say what to do.
+    let is_throttled = matches!(error.split_once(':'), Some(("SlowDown", _)));
+    if status != StatusCode::SERVICE_UNAVAILABLE || is_throttled {
+        return error;
+    }
+    let advice = "Run `kodiak status` on a node to see whether nodes or disks are down";
+    format!("{}. {advice}.", error.trim_end_matches('.'))
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -128,4 +133,19 @@ fn from_environment(endpoint: Uri) -> Result<AdminClient> {
         access_key: required("AWS_ACCESS_KEY_ID")?,
         secret_key: Secret::new(required("AWS_SECRET_ACCESS_KEY")?),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_code_decides_whether_an_outage_is_suspected() {
+        let describe = |code: &str, message: &str| {
+            let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+            describe_failure(&Uri::default(), StatusCode::SERVICE_UNAVAILABLE, body.as_bytes())
+        };
+        assert_eq!(describe("SlowDown", "Any wording."), "SlowDown: Any wording.");
+        assert!(describe("ServiceUnavailable", "Not a rate limit.").contains("kodiak status"));
+    }
 }

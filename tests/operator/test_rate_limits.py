@@ -255,10 +255,10 @@ def test_a_limit_is_not_reported_as_overload(node):
     assert "overloaded" not in [finding["code"] for finding in findings]
 
 
-@pytest.mark.parametrize("request_name", ["anonymous GET", "anonymous Swift"])
+@pytest.mark.parametrize("request_name", ["anonymous GET", "anonymous Swift", "Swift form"])
 def test_a_refusal_names_the_rate_limit(node, request_name):
     set_limit(node, account=ACCOUNT, requests_per_second=1)
-    request = anonymous_requests(node, "public")[request_name]
+    request = (anonymous_requests(node, "public") | signed_swift_requests(node))[request_name]
     with ThreadPoolExecutor(FLOOD * 2) as pool:
         responses = list(pool.map(lambda _: request(), range(FLOOD * 2)))
 

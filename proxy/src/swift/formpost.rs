@@ -16,6 +16,7 @@ use super::error::{Answer, PATH, SwiftError, status_line};
 use super::tempurl::{DIGESTS, Scope, Signature};
 use crate::http::form::{self, FormError, Part};
 use crate::http::{RequestBody, RequestBodyError, full};
+use crate::rate_limits::{self, SlowDown};
 
 type Form<'a> = form::Form<&'a mut RequestBody>;
 
@@ -79,6 +80,13 @@ impl From<FormError> for Outcome {
                 Outcome::new(error.code(), "the form could not be read")
             }
         }
+    }
+}
+
+impl From<SlowDown> for Outcome {
+    fn from(reason: SlowDown) -> Outcome {
+        let error = SwiftError::from(reason);
+        Outcome::new(error.code(), error.explained())
     }
 }
 
@@ -146,8 +154,8 @@ impl SwiftFront {
                 return Err(Outcome::invalid("max file count exceeded"));
             }
             let scope = self.form_scope(call, fields, keys)?;
-            if files == 1 && crate::rate_limits::admit(call.account(), "", call.container()).await.is_err() {
-                return Err(Outcome::new(StatusCode::SERVICE_UNAVAILABLE, "please reduce your request rate"));
+            if files == 1 {
+                rate_limits::admit(call.account(), "", call.container()).await?;
             }
             let put = form_put(call, scope, (fields, &part, filename))?;
             self.form_file(&put, fields.number("max_file_size")?, &mut form).await?;
