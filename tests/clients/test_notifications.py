@@ -305,6 +305,8 @@ def test_a_full_backlog_refuses_changes_until_it_drains(s3, bucket, receiver, st
         once.put_object(Bucket=bucket, Key=key, Body=b"")
     assert error(once.put_object, Bucket=bucket, Key="k4", Body=b"") == "SlowDown"
     assert error(once.delete_object, Bucket=bucket, Key="k1") == "SlowDown"
+    status = subprocess.run([KODIAK, "status", "--json", "--data", store.data], text=True, capture_output=True)
+    assert "the backlog of webhook small was full" in status.stdout
     assert [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket)["Contents"]] == ["k1", "k2", "k3", "unwatched"]
     del receiver.statuses["/small"]
     until(lambda: metric(store.endpoints, "kodiak_notification_backlog", "small") == 0)

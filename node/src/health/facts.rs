@@ -65,7 +65,11 @@ impl Sources {
             ..Facts::default()
         });
         facts.findings.extend(self.reloader.finding().into_iter().chain(self.root_key.finding()));
-        facts.findings.extend(overload::finding(kodiak_proxy::overload::last_refusal(), Instant::now()));
+        facts.findings.extend(overload::finding(
+            kodiak_proxy::overload::last_refusal(),
+            kodiak_proxy::overload::last_full_backlog(),
+            Instant::now(),
+        ));
         if self.losses.store.has_failing_folds() {
             let problem = "it cannot complete some versioned PUTs. Check its log and its devices";
             facts.findings.push(Code::NODE_PROBLEM.finding(problem.to_owned()));

@@ -86,7 +86,12 @@ impl Queue {
     }
 
     fn refuse(&self, action: &EventAction) -> StoreError {
-        self.count_outcome(if action.is_read() { "dropped" } else { "refused" });
+        if action.is_read() {
+            self.count_outcome("dropped");
+        } else {
+            self.count_outcome("refused");
+            crate::overload::note_full_backlog(&self.name);
+        }
         StoreError::Overloaded
     }
 
