@@ -13,7 +13,7 @@ import boto3
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
-from framework import Sandbox
+from framework import FREE_PORT, Sandbox
 from framework.api import Api
 from overrides import STORE_ONLY, drop_in, effective, refusal
 
@@ -267,3 +267,22 @@ def test_a_refusal_names_the_rate_limit(node, request_name):
     for response in refused:
         assert "has reached its rate limit" in response.text
         assert response.headers.get("Retry-After", "1") == "1"
+
+
+def test_a_joined_node_keeps_a_copied_limit_until_the_copy_is_deleted(new_node):
+    first = new_node("n1").init("--devices", 1, "--part-power", 5)
+    first.configure("proxy.rate_limit.base", account="AUTH_other", requests_per_second=3)
+    drop_in(first, section(account=ACCOUNT, requests_per_second=5), "limits.toml")
+    first.up()
+    joined = new_node("n2")
+    options = ("--node", "n2", "--listen", FREE_PORT, "--cluster-listen", FREE_PORT, "--devices", 1)
+    joined.cli("cluster", "join", *options, KODIAK_TOKEN=first.join_token())
+    assert "[proxy.rate_limit.base]" in joined.config.read_text()
+
+    rate = "proxy.rate_limit.test.requests_per_second"
+    for text, source in (section(requests_per_second=9), "limits.toml"), ("", "00-joined.toml"):
+        drop_in(joined, text, "limits.toml")
+        assert effective(joined)[rate][1].startswith(source)
+
+    drop_in(joined, "", "00-joined.toml")
+    assert rate not in effective(joined)
