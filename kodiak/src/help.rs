@@ -6,9 +6,10 @@ use clap::Command;
 use clap::builder::StyledStr;
 
 /// The headings and their commands, with the common ones first.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     ("Run a node", &["up", "down", "run", "config", "enable"]),
     ("Find a problem", &["status", "check", "health", "doctor", "logs", "audit"]),
+    ("See what the store is doing", &["usage", "top", "trace"]),
     ("Buckets and keys", &["bucket", "key", "apply", "export", "import", "keyring"]),
     ("Virtual machines", &["launch", "ssh", "server", "volume", "host", "lan", "connect"]),
     ("Disks and clusters", &["device", "node", "cluster", "ring"]),

@@ -47,6 +47,12 @@ enum Command {
     Logs(commands::logs::Logs),
     /// Search or export the audit trail of logins and changes, newest first.
     Audit(commands::audit::Audit),
+    /// Show the space that each account and bucket uses.
+    Usage(commands::observe::usage::Usage),
+    /// Watch the busiest buckets, keys and callers, and the slowest disks.
+    Top(commands::observe::top::Top),
+    /// Watch requests, with where their time went and why they were denied.
+    Trace(commands::observe::trace::Trace),
     /// Probe whether this one node can take requests, for a container's health check.
     Health(commands::health::Health),
     /// Check the stored data, and list lost and damaged objects by name.
@@ -164,6 +170,9 @@ fn main() -> std::process::ExitCode {
         Command::Down(down) => commands::down::run(down),
         Command::Status(status) => commands::status::run(status),
         Command::Audit(audit) => commands::audit::run(audit),
+        Command::Usage(usage) => commands::observe::usage::run(usage),
+        Command::Top(top) => commands::observe::top::run(top),
+        Command::Trace(trace) => commands::observe::trace::run(trace),
         Command::Logs(logs) => commands::logs::run(logs),
         Command::Health(health) => commands::health::run(health),
         Command::Check(check) => commands::check::run(check),

@@ -31,6 +31,7 @@ pub mod local;
 mod memory;
 mod metrics;
 pub mod object_plane;
+mod observe;
 pub mod operator;
 pub mod output;
 pub mod process;

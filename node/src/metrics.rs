@@ -13,6 +13,7 @@ use hyper::{Request, Response};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kodiak_cluster::{Membership, TlsPeers};
 use kodiak_listener::{Connection, Limits, Listener, WhenFull};
+use kodiak_proxy::observe::Observer;
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_node::Node;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
@@ -74,6 +75,7 @@ pub struct Sources {
     pub is_serving: AtomicBool,
     pub lifecycle: Lifecycle,
     pub health: Monitor,
+    pub observer: Arc<Observer>,
     pub reloader: Reloader,
     pub root_key: Arc<RootKey>,
     pub time: Arc<Timekeeper>,
@@ -130,7 +132,8 @@ async fn answer(request: Request<Incoming>, sources: &Sources) -> Response<Full<
             let losses = sources.losses.losses();
             metrics::gauge!("kodiak_objects_lost").set(losses.lost as f64);
             metrics::gauge!("kodiak_objects_damaged").set(losses.damaged as f64);
-            ((200, without_removed_devices(sources, sources.recorder.render())), TEXT)
+            let text = without_removed_devices(sources, sources.recorder.render());
+            ((200, text + &crate::observe::bucket_metrics(&sources.observer)), TEXT)
         }
         "/healthz" => (health(sources), TEXT),
         "/readyz" => (readiness(sources).await, JSON),

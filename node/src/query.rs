@@ -37,6 +37,8 @@ pub enum Query {
     UnlistedLoss(Option<String>),
     /// Carries the caller's root key pairs. The response is the merged [`History`].
     RootKey(History),
+    /// A question for the member's [`kodiak_proxy::observe::Observer`].
+    Observe(String),
 }
 
 impl Query {
@@ -70,6 +72,7 @@ impl Sources {
             Query::Survey(scope) => serde_json::to_string(&self.probe.survey(&scope).await),
             Query::Positions(sent) => serde_json::to_string(&self.witness.respond(caller, sent).await),
             Query::RootKey(theirs) => serde_json::to_string(&self.root_key.hear(theirs).await),
+            Query::Observe(question) => self.observer.respond(&question),
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
             Query::UnlistedLoss(subject) => {

@@ -13,7 +13,8 @@ use crate::config::settings::Settings;
 use crate::config::{data, running};
 use crate::{https, operator};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// For an ordinary request.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The server that a command talks to.
 #[derive(Args, Debug)]
@@ -82,17 +83,46 @@ impl Target {
         timeout: Duration,
         sign: impl FnOnce(&AdminClient) -> hyper::http::Result<Request<Vec<u8>>>,
     ) -> Result<Vec<u8>> {
+        self.connect(timeout)?.send(sign)
+    }
+
+    /// Prepares for several requests, each of which may take `timeout`.
+    pub fn connect(&self, timeout: Duration) -> Result<Connection> {
         let client = self.client()?;
-        let request = sign(&client).context("cannot build the request")?;
-        operator::runtime()?.block_on(async {
-            let http = match self.endpoint {
-                Some(_) => {
-                    kodiak_service::client::client(variable("AWS_CA_BUNDLE").as_deref().map(Path::new))?
-                }
-                None => https::command_client(&Settings::load(&self.folder().join(data::CONFIG))?)?,
-            };
+        let runtime = operator::runtime()?;
+        let http = match self.endpoint {
+            Some(_) => kodiak_service::client::client(variable("AWS_CA_BUNDLE").as_deref().map(Path::new))?,
+            None => https::command_client(&Settings::load(&self.folder().join(data::CONFIG))?)?,
+        };
+        Ok(Connection { client, http, runtime, timeout })
+    }
+}
+
+/// Keeps the connection to a [`Target`] open between requests.
+pub struct Connection {
+    client: AdminClient,
+    http: reqwest::Client,
+    runtime: tokio::runtime::Runtime,
+    timeout: Duration,
+}
+
+impl Connection {
+    pub fn endpoint(&self) -> &Uri {
+        &self.client.endpoint
+    }
+
+    /// Returns the body of a successful response.
+    pub fn send(
+        &self,
+        sign: impl FnOnce(&AdminClient) -> hyper::http::Result<Request<Vec<u8>>>,
+    ) -> Result<Vec<u8>> {
+        let Connection { client, http, runtime, timeout } = self;
+        let request = sign(client).context("cannot build the request")?;
+        runtime.block_on(async {
+            // The runtime stands still between requests. It must first notice if the server has closed the connection.
+            tokio::time::sleep(Duration::from_millis(1)).await;
             let mut request = reqwest::Request::try_from(request)?;
-            *request.timeout_mut() = Some(timeout);
+            *request.timeout_mut() = Some(*timeout);
             let sent = http.execute(request).await;
             let response = sent.with_context(|| format!("cannot reach {}", client.endpoint))?;
             let status = response.status();

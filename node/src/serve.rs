@@ -56,7 +56,7 @@ use crate::object_plane::reload::{self, Reloader};
 use crate::object_plane::root_key::{RootKey, exchange};
 use crate::object_plane::{bucket_names, jobs, remote_stores, webhooks};
 use crate::recovery::mirror::Mirror;
-use crate::{https, local, memory, process};
+use crate::{https, local, memory, observe, process};
 
 /// Not a generic parameter, which would compile the whole server again in the calling crate.
 type Publish<'a> = &'a mut dyn FnMut(&Endpoints) -> Result<()>;
@@ -105,6 +105,7 @@ impl Process<'_> {
         endpoints.cluster = member.as_ref().map(|member| member.address);
         let state = watch::Sender::new(if settings.uses_database() { State::Starting } else { State::Off });
         let sources = Arc::new(Sources {
+            observer: observe::observer(settings, &store, &node, member.as_ref(), &recorder),
             recorder,
             probe: Probe::new(settings, store.clone(), node.clone()),
             losses: LossWatch::new(settings, store.clone(), node.clone()),

@@ -17,6 +17,7 @@ pub mod http;
 pub mod large;
 mod logging;
 mod memory;
+pub mod observe;
 pub mod overload;
 mod policy;
 pub mod rate_limits;

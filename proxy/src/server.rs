@@ -27,6 +27,8 @@ use tokio::sync::watch;
 
 use crate::fairness;
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
+use crate::observe::Observer;
+use crate::observe::record::{Recording, Start};
 use crate::{logging, rate_limits, stages};
 use meters::Meters;
 use paced::Paced;
@@ -112,6 +114,7 @@ impl Fronts {
 struct Shared {
     swift: Meters,
     s3: Meters,
+    observer: Option<Arc<Observer>>,
     fronts: Fronts,
     settings: ServerSettings,
     large_reads: LargeReads,
@@ -145,6 +148,7 @@ pub async fn serve_on(
     let shared = Arc::new(Shared {
         swift,
         s3,
+        observer: fronts.s3.observer(),
         fronts,
         settings,
         large_reads: LargeReads::default(),
@@ -166,7 +170,7 @@ async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: 
     let (handler, address) = (shared.clone(), peer.address());
     let service = service_fn(move |request| {
         let (shared, peer) = (handler.clone(), peer.clone());
-        async move { Ok::<_, Infallible>(shared.answer(request, &peer).await.map(Paced::new)) }
+        async move { Ok::<_, Infallible>(shared.answer(request, &peer).await) }
     });
     let header_timeout = Duration::from_secs(shared.settings.header_timeout);
     let connection = http1::Builder::new()
@@ -182,7 +186,7 @@ async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: 
 }
 
 impl Shared {
-    async fn answer(&self, mut request: Request<Incoming>, peer: &Peer) -> Response<ResponseBody> {
+    async fn answer(&self, mut request: Request<Incoming>, peer: &Peer) -> Response<Paced> {
         let begun = Instant::now();
         if request.method().is_safe() {
             stages::begin(peer.address().port(), begun);
@@ -191,7 +195,7 @@ impl Shared {
         let sender = peer.client(request.headers_mut());
         let client = match sender.and_then(|sender| browser::behind(sender, request.headers())) {
             Ok(client) => client,
-            Err(error) => return error.response().map(full),
+            Err(error) => return error.response().map(|text| Paced::new(full(text), Recording::default())),
         };
         request.extensions_mut().insert(Client { address: client.address.ip(), secure: client.secure });
         let context = RequestContext { id: transaction_id(), peer: client.address };
@@ -207,23 +211,23 @@ impl Shared {
             Some(entry) => logged::received(entry, &traffic.received),
             None => traffic.received.clone(),
         };
-        let handler =
-            front.handle(request.map(|body| RequestBody::incoming(body, body_timeout, received)), context);
+        let address = client.address.ip();
+        let start = Start { at: begun, id: &id, api: front.name(), method: method.as_str(), address };
+        let recording = self.observer.as_ref().map(|observer| observer.begin(start)).unwrap_or_default();
+        let request =
+            request.map(|body| RequestBody::recorded(body, body_timeout, received, recording.handle()));
+        let handler = front.handle(request, context);
         let handler = match entry {
             Some(entry) => Box::pin(logged::record(entry, handler)),
             None => handler,
         };
-        let handler = std::pin::pin!(logging::collect(handler));
+        let handler = std::pin::pin!(recording.run(logging::collect(handler)));
         let (mut response, records) =
             audit::record(origin, handler, |(response, _)| response.status().as_u16()).await;
         if !records.is_empty() {
             logging::respond(records, (&method, &uri, version), &mut response);
         }
-        if let Ok(value) = HeaderValue::from_str(&id) {
-            let headers = response.headers_mut();
-            headers.insert(TRANSACTION_ID, value.clone());
-            headers.insert(REQUEST_ID, value);
-        }
+        add_id(&mut response, &id);
         if kept {
             // HTTP/1.1 keeps the connection anyway; older clients believe it only if they are told.
             response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("keep-alive"));
@@ -236,9 +240,11 @@ impl Shared {
             // Closing the connection later, without notice, would race with the client's next request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        traffic.sent.increment(response.body().size_hint().exact().unwrap_or_else(|| declared(&response)));
+        let length = response.body().size_hint().exact().unwrap_or_else(|| declared(&response));
+        traffic.sent.increment(length);
         let took = begun.elapsed();
         let status = response.status().as_u16();
+        recording.respond(status, if method == http::Method::HEAD { 0 } else { length });
         traffic.record(&method, status, took);
         if took.saturating_sub(rate_limits::delay_of(&response)).as_millis() as u64
             >= self.settings.slow_request_ms
@@ -249,7 +255,15 @@ impl Shared {
         if method.is_safe() {
             stages::next().await;
         }
-        response
+        response.map(|body| Paced::new(body, recording))
+    }
+}
+
+fn add_id(response: &mut Response<ResponseBody>, id: &str) {
+    if let Ok(value) = HeaderValue::from_str(id) {
+        let headers = response.headers_mut();
+        headers.insert(TRANSACTION_ID, value.clone());
+        headers.insert(REQUEST_ID, value);
     }
 }
 

@@ -27,6 +27,7 @@ pub mod launch;
 pub mod logs;
 pub mod manpages;
 pub mod node;
+pub mod observe;
 pub mod queue;
 pub mod recovery;
 pub mod replication;

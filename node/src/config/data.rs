@@ -151,7 +151,7 @@ pub fn settings(
             token_life: 86_400,
             listing_rows: LISTING_ROWS,
         },
-        metrics: MetricsSettings { listen: Some(addresses.1) },
+        metrics: MetricsSettings { listen: Some(addresses.1), buckets: None },
         tls: None,
         forwarding: Default::default(),
         audit: Default::default(),

@@ -287,6 +287,23 @@ const MIN_LISTING_ROWS: u64 = 100;
 pub struct MetricsSettings {
     /// Where `/metrics` is served; nowhere if it is left out. Nobody is asked who they are there.
     pub listen: Option<SocketAddr>,
+    /// How many buckets get metrics of their own. Their names are then readable on that listener.
+    pub buckets: Option<usize>,
+}
+
+impl MetricsSettings {
+    const MAX_BUCKETS: usize = 10_000;
+
+    fn check(&self) -> Result<()> {
+        let buckets = self.buckets.unwrap_or(0);
+        ensure!(
+            buckets <= Self::MAX_BUCKETS,
+            "metrics.buckets must be at most {}, not {buckets}",
+            Self::MAX_BUCKETS
+        );
+        ensure!(buckets == 0 || self.listen.is_some(), "metrics.buckets requires metrics.listen");
+        Ok(())
+    }
 }
 
 impl Settings {
@@ -416,6 +433,7 @@ impl Settings {
     /// Checks the rules that involve several keys.
     pub fn check(&self) -> Result<()> {
         self.audit.check()?;
+        self.metrics.check()?;
         roles::check(self)?;
         self.name.as_deref().map(crate::config::public_name::parse).transpose().context("invalid name")?;
         let LifecycleSettings { day, rate } = self.proxy.lifecycle;

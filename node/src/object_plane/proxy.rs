@@ -58,6 +58,7 @@ impl Proxy {
         s3.serve_websites(proxy.website.front());
         s3.serve_website_hosts(proxy.website.hosts.clone());
         let rate_limits = sources.reloader.rate_limits.clone();
+        s3.serve_observer(sources.observer.clone());
         s3.serve_health(sources);
         if !proxy.s3.check_region {
             s3.accept_any_region();

@@ -23,6 +23,7 @@ pub(crate) use owner::{
 pub(crate) use reason::Reason;
 pub(crate) use settings::{Ownership, PublicAccessBlock};
 
+use crate::observe::record;
 use crate::policy::{self, Action, Caller, Context, Decision, Identity, Match, Policy, Scope};
 use container_acl::AccessList;
 
@@ -114,7 +115,9 @@ pub(crate) fn authorize(
     resource: &Resource<'_>,
     context: &dyn Context,
 ) -> Verdict {
-    decide(requester, action, resource, context).verdict()
+    let reason = decide(requester, action, resource, context);
+    record::decision(action, resource, reason);
+    reason.verdict()
 }
 
 /// [`authorize`] with the rule that decided.
@@ -180,7 +183,12 @@ pub(crate) fn is_denied(
     resource: &Resource<'_>,
     context: &dyn Context,
 ) -> bool {
-    authorize(&Requester { scope: None, ..*requester }, action, resource, context) == Verdict::Denied
+    let reason = decide(&Requester { scope: None, ..*requester }, action, resource, context);
+    let is_denied = reason.verdict() == Verdict::Denied;
+    if is_denied {
+        record::decision(action, resource, reason);
+    }
+    is_denied
 }
 
 /// Decides an STS action on a role. A web identity has no principal.

@@ -13,6 +13,7 @@ use metrics::Counter;
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
 
+use crate::observe::record::Handle;
 use crate::rate_limits::Throttled;
 use crate::store::StoreError;
 
@@ -54,7 +55,7 @@ const LINGER_BYTES: usize = 128 << 20;
 const LINGER_TIME: Duration = Duration::from_secs(30);
 
 enum Source {
-    Incoming { body: hyper::body::Incoming, received: Counter },
+    Incoming { body: hyper::body::Incoming, received: Counter, record: Handle },
     Full(Full<Bytes>),
     Pieces { pieces: Pieces, left: Option<u64> },
     Throttled(Box<Throttled<RequestBody>>),
@@ -75,7 +76,17 @@ impl RequestBody {
     /// A body from a connection, whose client is given up when it sends nothing for `patience`. Its bytes
     /// are counted as they come.
     pub fn incoming(body: hyper::body::Incoming, patience: Duration, received: Counter) -> RequestBody {
-        RequestBody { source: Source::Incoming { body, received }, patience, idle: None }
+        RequestBody::recorded(body, patience, received, Handle::default())
+    }
+
+    /// [`RequestBody::incoming`] that also notes its bytes and waits in the request's record.
+    pub(crate) fn recorded(
+        body: hyper::body::Incoming,
+        patience: Duration,
+        received: Counter,
+        record: Handle,
+    ) -> RequestBody {
+        RequestBody { source: Source::Incoming { body, received, record }, patience, idle: None }
     }
 
     /// A body with these bytes.
@@ -171,8 +182,9 @@ impl Body for RequestBody {
     ) -> Poll<Option<Result<Frame<Bytes>, RequestBodyError>>> {
         let this = self.get_mut();
         let polled = match &mut this.source {
-            Source::Incoming { body, received } => {
+            Source::Incoming { body, received, record } => {
                 let polled = Pin::new(body).poll_frame(cx);
+                record.receive(&polled);
                 if let Poll::Ready(Some(Ok(frame))) = &polled
                     && let Some(data) = frame.data_ref()
                 {

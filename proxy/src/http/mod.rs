@@ -53,6 +53,11 @@ pub trait Front: Send + Sync + 'static {
         false
     }
 
+    /// What records the requests of this front's listener.
+    fn observer(&self) -> Option<std::sync::Arc<crate::observe::Observer>> {
+        None
+    }
+
     /// Answers one request. Never fails: errors are answers.
     async fn handle(
         &self,

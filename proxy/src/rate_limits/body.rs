@@ -12,6 +12,7 @@ use http_body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::ticket::Ticket;
+use crate::observe::record::{self, Phase};
 
 pub(crate) struct Throttled<B> {
     body: B,
@@ -60,7 +61,9 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Throttled<B> {
 
         loop {
             if let Some((bytes, since, timer)) = &mut this.turn {
+                record::wait(Some(Phase::RateLimit));
                 ready!(timer.as_mut().poll(context));
+                record::wait(None);
                 *this.ticket.delay.lock() += since.elapsed();
                 let bytes = *bytes;
                 return Poll::Ready(Some(Ok(this.release(bytes))));

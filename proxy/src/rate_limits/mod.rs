@@ -22,6 +22,7 @@ use http_body_util::BodyExt;
 use parking_lot::RwLock;
 
 use crate::http::{Front, RequestBody, RequestContext, ResponseBody};
+use crate::observe::Observer;
 pub(crate) use body::Throttled;
 use limit::Limit;
 pub(crate) use ticket::{SlowDown, admit, charge, is_active, note_access_key};
@@ -114,6 +115,10 @@ impl Front for LimitedFront {
 
     fn is_stopping(&self) -> bool {
         self.front.is_stopping()
+    }
+
+    fn observer(&self) -> Option<Arc<Observer>> {
+        self.front.observer()
     }
 
     // `async_trait` would allocate a second future even when there are no limits.

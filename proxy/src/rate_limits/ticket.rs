@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::limit::Limit;
 use super::{RateLimits, Subject};
+use crate::observe::record::{self, Phase};
 
 /// A request that would wait longer is refused. This also bounds the number of waiting requests.
 const MAX_WAIT: Duration = Duration::from_secs(2);
@@ -38,6 +39,7 @@ pub(crate) fn note_access_key(access_key: &str) {
 
 /// Names a verified caller to the scheduler, and then does [`charge`]. An anonymous caller has an empty account.
 pub(crate) async fn admit(account: &str, caller: &str, bucket: &str) -> Result<(), SlowDown> {
+    record::admitted();
     crate::fairness::identify(account, caller, bucket).map_err(|_| SlowDown::Overloaded)?;
     if account.is_empty() {
         return Ok(());
@@ -51,8 +53,10 @@ pub(crate) async fn admit(account: &str, caller: &str, bucket: &str) -> Result<(
 pub(crate) async fn charge(account: &str) -> Result<(), SlowDown> {
     let wait = TICKET.try_with(|ticket| ticket.charge_request(account)).unwrap_or(Ok(Duration::ZERO))?;
     if !wait.is_zero() {
+        record::wait(Some(Phase::RateLimit));
         // Boxed, to keep the timer out of every request's future.
         Box::pin(sleep(wait)).await;
+        record::wait(None);
         TICKET.with(|ticket| *ticket.delay.lock() += wait);
     }
     Ok(())

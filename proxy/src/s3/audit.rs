@@ -83,10 +83,11 @@ pub(super) fn resource(name: &str) {
     audit::amend(|entry| entry.resource = name.to_owned());
 }
 
-/// Adds the error code to the request's audit entry and log record.
+/// Adds the error code to the request's audit entry, log record and trace.
 pub(super) fn error(error: &S3Error) {
     audit::amend(|entry| drop(entry.details.insert("error".into(), error.code.into())));
     crate::logging::set_error(error.code);
+    super::observe::error(error);
 }
 
 impl S3Front {

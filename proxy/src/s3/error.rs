@@ -134,6 +134,11 @@ impl S3Error {
         &self.message
     }
 
+    /// Whether the message is a constant, which cannot quote the request.
+    pub(super) fn has_fixed_message(&self) -> bool {
+        matches!(self.message, Cow::Borrowed(_))
+    }
+
     /// The answer to the request `id`; with `head`, without its body. As AWS's, it does not repeat the path.
     pub(super) fn into_response(self, id: &str, head: bool) -> Response<ResponseBody> {
         let builder = Response::builder().status(self.status);

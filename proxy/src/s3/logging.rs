@@ -204,9 +204,10 @@ impl S3Front {
         })
     }
 
-    /// Logs the request if its bucket has logging.
+    /// Names the request's bucket in traces, and logs the request if that bucket has logging.
     #[inline]
     pub(super) fn log_access(&self, call: &Call, key: &str, operation: impl FnOnce() -> String) {
+        super::observe::resolved(call, key);
         logging::attach(self.log_record(call, key, None, operation));
     }
 

@@ -29,6 +29,7 @@ mod minio;
 mod multipart;
 mod notification;
 mod object;
+mod observe;
 mod operation;
 mod options;
 mod paging;
@@ -56,6 +57,7 @@ use kodiak_auth::Authenticator;
 use serde::{Deserialize, Serialize};
 
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody};
+use crate::observe::{Observer, TOP_ROUTE, TRACE_ROUTE, USAGE_ROUTE};
 use crate::store::SharedStore;
 use auth::sigv4::SigningKeys;
 use call::Call;
@@ -79,7 +81,10 @@ pub use website::WebsiteSettings;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 const HOST_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
-const ADMIN_ROUTES: [&str; 10] = [
+const ADMIN_ROUTES: [&str; 13] = [
+    USAGE_ROUTE,
+    TRACE_ROUTE,
+    TOP_ROUTE,
     APPLY_ROUTE,
     REWIND_ROUTE,
     IMPORT_USERS_ROUTE,
@@ -118,6 +123,7 @@ pub struct S3Front {
     websites: OnceLock<WebsiteSettings>,
     website_hosts: OnceLock<BTreeMap<String, String>>,
     health: OnceLock<Arc<dyn HealthCheck>>,
+    observer: OnceLock<Arc<Observer>>,
     any_region: AtomicBool,
     remotes: OnceLock<Arc<remote::Registry>>,
 }
@@ -138,6 +144,7 @@ impl S3Front {
             websites: OnceLock::new(),
             website_hosts: OnceLock::new(),
             health: OnceLock::new(),
+            observer: OnceLock::new(),
             any_region: AtomicBool::new(false),
             remotes: OnceLock::new(),
         })
@@ -185,11 +192,15 @@ impl S3Front {
         minio::refuse_event_stream(&query)?;
         let mut sender = match self.authenticate(&mut parts, &query).await {
             Ok(sender) => sender,
-            Err(error) => Box::pin(self.authenticate_again(&mut parts, &query, error)).await?,
+            Err(error) => {
+                self.observe_unverified(&parts);
+                Box::pin(self.authenticate_again(&mut parts, &query, error)).await?
+            }
         };
         let access_key = std::mem::take(&mut sender.access_key);
         let is_probe = matches!(self.minio_route(&parts), Some(minio::Route::Health(_)));
         let mut call = Call::new(parts, query, &self.settings, sender)?;
+        observe::call(&call, &access_key);
         if call.is_read() {
             crate::stages::next().await;
         }
@@ -207,6 +218,7 @@ impl S3Front {
             parsed => parsed?,
         };
         audit::operation(&call, operation);
+        observe::operation(&call, operation);
         options::check(&call, operation)?;
         // A bucket is always created in the signer's account.
         if operation != Operation::CreateBucket {
@@ -215,6 +227,7 @@ impl S3Front {
             audit::bucket_owner(&call);
             self.log_access(&call, call.key(), || logging::operation_name(&call, operation));
         } else {
+            observe::resolved(&call, "");
             Box::pin(self.refuse_existing_bucket(&call)).await?;
         }
         self.authorize_request(&mut call, operation, body).await?;
@@ -234,6 +247,10 @@ impl S3Front {
         // Version 2 does not sign these parameters, so they could be appended to a presigned ListBuckets.
         if call.signature.is_some_and(|signature| !signature.v4) {
             return Err(S3Error::denied("This route requires signature version 4."));
+        }
+        observe::admin_route(call);
+        if observe::ROUTES.iter().any(|route| call.has(route)) {
+            return Box::pin(self.answer_observer(call, body)).await;
         }
         if call.has(crate::audit::ROUTE) {
             return Box::pin(self.search_audit(call)).await;
@@ -355,6 +372,10 @@ impl Front for S3Front {
 
     fn is_stopping(&self) -> bool {
         self.health.get().is_some_and(|health| health.is_stopping())
+    }
+
+    fn observer(&self) -> Option<Arc<Observer>> {
+        self.observer.get().cloned()
     }
 
     async fn handle(&self, request: Request<RequestBody>, context: RequestContext) -> Response<ResponseBody> {

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::http::ResponseBody;
 use crate::memory::guarded;
+use crate::observe::record::Recording;
 use crate::store::StoreError;
 
 /// A body that produces a frame only after the previous one has been written to the socket.
@@ -18,14 +19,16 @@ use crate::store::StoreError;
 /// drops a frame once it is written.
 pub(super) struct Paced {
     body: ResponseBody,
+    /// The request ends when its response is dropped.
+    recording: Recording,
     /// Resolves when the previous frame is dropped.
     written: Option<oneshot::Receiver<()>>,
     yield_point: YieldPoint,
 }
 
 impl Paced {
-    pub(super) fn new(body: ResponseBody) -> Paced {
-        Paced { body, written: None, yield_point: YieldPoint::default() }
+    pub(super) fn new(body: ResponseBody, recording: Recording) -> Paced {
+        Paced { body, recording, written: None, yield_point: YieldPoint::default() }
     }
 }
 
@@ -43,7 +46,8 @@ impl Body for Paced {
             self.yield_point.record_step();
         }
         ready!(self.yield_point.poll_proceed(context));
-        let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+        let Paced { body, recording, .. } = &mut *self;
+        let frame = match ready!(recording.send(|| Pin::new(body).poll_frame(context))) {
             Some(Ok(frame)) if !self.body.is_end_stream() => frame,
             last => return Poll::Ready(last),
         };

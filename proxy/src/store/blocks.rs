@@ -15,6 +15,7 @@ use kodiak_storage_api::{
 
 use super::affinity::WriteAffinity;
 use super::{Store, StoreError, handoff, hedge, quorum};
+use crate::observe::record::Timer;
 
 /// Each write to a replica holds one, because it continues after a majority has responded.
 pub(super) type InFlight = tokio::sync::watch::Receiver<()>;
@@ -152,7 +153,7 @@ async fn read_from(
     let ask = |index: usize| {
         let (replica, range) = (replicas[index].clone(), range.clone());
         async move {
-            let read = replica.node.read_block(replica.device, key, range).await;
+            let read = Timer::read(&replica).time(replica.node.read_block(replica.device, key, range)).await;
             read.inspect_err(|error| match error {
                 // That a node does not answer is said once, not with each block.
                 NodeError::Unavailable(_) | NodeError::Overloaded => {

@@ -15,6 +15,7 @@ use kodiak_storage_api::{
 use super::register::{Draft, Register};
 use super::versions::is_versioned_head;
 use super::{Mode, NewObject, Precondition, Staged, Store, StoreError, WriteError};
+use crate::observe::record::carry;
 
 /// Stored with an object whose metadata was changed: when it was written.
 pub(super) const WRITTEN: &str = "x-object-sysmeta-written";
@@ -187,7 +188,7 @@ impl Store {
         &self,
         change: impl Future<Output = Result<T, E>> + Send + 'static,
     ) -> impl Future<Output = Result<T, E>> {
-        let task = tokio::spawn(Box::pin(change));
+        let task = tokio::spawn(carry(Box::pin(change)));
         async move { task.await.map_err(|error| StoreError::Unavailable(error.to_string()))? }
     }
 

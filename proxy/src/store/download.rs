@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use super::{ByteStream, StoreError};
 use crate::memory::guarded;
+use crate::observe::record::carry;
 
 /// Bytes of one read of a block: large enough that the disk streams, small enough to begin at once.
 const READ_PIECE: u64 = 16 * CHECKSUM_CHUNK as u64;
@@ -115,7 +116,7 @@ pub(super) fn unattended(
     read: impl Future<Output = Result<Bytes, StoreError>> + Send + 'static,
 ) -> impl Future<Output = Result<Bytes, StoreError>> {
     let mut read = Box::pin(read);
-    let started = read.as_mut().now_or_never().ok_or_else(|| JoinSet::from_iter([read]));
+    let started = read.as_mut().now_or_never().ok_or_else(|| JoinSet::from_iter([carry(read)]));
     async move {
         let result = match started {
             Ok(cached) => Some(cached),

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::{Store, StoreError, hedge};
+use crate::observe::record::Timer;
 
 /// When a read last had to reconstruct a fragment.
 #[derive(Default)]
@@ -151,7 +152,9 @@ impl Fragments {
     async fn fetch(&self, fragment: usize, range: Range<u32>) -> Result<Bytes, NodeError> {
         let missing = || NodeError::Unavailable(format!("no device holds fragment {fragment}"));
         let replica = self.replicas.get(fragment).ok_or_else(missing)?;
-        let read = replica.node.read_block(replica.device, self.key.of_fragment(fragment), range).await;
+        let read = Timer::read(replica)
+            .time(replica.node.read_block(replica.device, self.key.of_fragment(fragment), range))
+            .await;
         read.inspect_err(|error| match error {
             NodeError::Corrupt(_) => {
                 let node = self.map.node_name(replica);

@@ -15,6 +15,7 @@ use kodiak_storage_api::{
 use self::tombstones::{Rounds, first_disputed};
 use super::shards::Part;
 use super::{Store, StoreError, quorum};
+use crate::observe::record::Timer;
 
 /// After every name that begins with NUL and before every other.
 const HIDDEN_END: &str = "\0\u{10ffff}";
@@ -158,7 +159,7 @@ impl Store {
             && let [only] = replicas.as_slice()
         {
             let query = ListQuery { bounds: *bounds, ..query };
-            return only.node.list_rows(only.device, *key, query).await;
+            return Timer::read(only).time(only.node.list_rows(only.device, *key, query)).await;
         }
         if parts.len() > 1 && query.delimiter.as_deref().is_some_and(|delimiter| !delimiter.is_empty()) {
             return self.list_rolled(parts, query).await;

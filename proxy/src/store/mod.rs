@@ -48,6 +48,7 @@ mod shards;
 pub(crate) mod transfer;
 mod upgrade;
 mod upload;
+pub(crate) mod usage;
 mod versions;
 mod workers;
 mod write_path;

@@ -9,6 +9,7 @@ use kodiak_storage_api::{Health, NodeError, Share};
 
 use super::error::{proves_absence, unwritten, worst};
 use super::hedge;
+use crate::observe::record::Timer;
 use kodiak_storage_api::Replica;
 
 /// How many of `replicas` are a majority.
@@ -45,13 +46,16 @@ where
     if all == 1 {
         let mut done = Vec::with_capacity(1);
         for (index, replica) in replicas.into_iter().enumerate() {
-            done.push(write(index, replica).await?);
+            done.push(Timer::write(&replica).time(write(index, replica)).await?);
         }
         return Ok(done);
     }
     // Tasks, not bare futures: a write that has begun is finished even when the majority is reached.
-    let mut tasks: FuturesUnordered<_> =
-        replicas.into_iter().enumerate().map(|(i, replica)| tokio::spawn(write(i, replica))).collect();
+    let mut tasks: FuturesUnordered<_> = replicas
+        .into_iter()
+        .enumerate()
+        .map(|(i, replica)| tokio::spawn(Timer::write(&replica).time(write(i, replica))))
+        .collect();
     let votes = all + 1 - majority(all);
     let (mut done, mut without_vote, mut errors) = (Vec::new(), 0, Vec::new());
     while let Some(answer) = tasks.next().await {
@@ -84,8 +88,11 @@ where
     A: Future<Output = Result<(), NodeError>> + Send + 'static,
 {
     let mut targets = targets.into_iter();
-    let mut tasks: FuturesUnordered<_> =
-        targets.by_ref().take(copies).map(|replica| tokio::spawn(write(replica))).collect();
+    let mut tasks: FuturesUnordered<_> = targets
+        .by_ref()
+        .take(copies)
+        .map(|replica| tokio::spawn(Timer::write(&replica).time(write(replica))))
+        .collect();
     let (mut done, mut errors) = (0, Vec::new());
     while done < needed {
         match tasks.next().await {
@@ -93,7 +100,9 @@ where
             Some(failed) => {
                 let broken = |error: tokio::task::JoinError| NodeError::Unavailable(error.to_string());
                 errors.push(failed.map_err(broken).and_then(|answer| answer).err());
-                tasks.extend(targets.next().map(|replica| tokio::spawn(write(replica))));
+                tasks.extend(
+                    targets.next().map(|replica| tokio::spawn(Timer::write(&replica).time(write(replica)))),
+                );
             }
             None => return Err(worst(errors.into_iter().flatten().collect())),
         }
@@ -108,8 +117,11 @@ where
     A: Future<Output = Result<T, NodeError>> + Send + 'static,
     T: Send + 'static,
 {
-    let mut tasks: FuturesUnordered<_> =
-        replicas.into_iter().enumerate().map(|(i, replica)| tokio::spawn(write(i, replica))).collect();
+    let mut tasks: FuturesUnordered<_> = replicas
+        .into_iter()
+        .enumerate()
+        .map(|(i, replica)| tokio::spawn(Timer::write(&replica).time(write(i, replica))))
+        .collect();
     let (mut done, mut errors) = (Vec::new(), Vec::new());
     while let Some(answer) = tasks.next().await {
         match answer.unwrap_or_else(|broken| Err(NodeError::Unavailable(broken.to_string()))) {
@@ -142,7 +154,7 @@ where
     A: Future<Output = Result<T, NodeError>>,
 {
     let health: Vec<Health> = replicas.iter().map(|replica| replica.node.health()).collect();
-    let ask = |index: usize| ask(index, replicas[index].clone());
+    let ask = |index: usize| Timer::read(&replicas[index]).time(ask(index, replicas[index].clone()));
     // One that is late is not waited for.
     hedge::ask(&health, majority(replicas.len()), Duration::ZERO, ask).await
 }
@@ -154,7 +166,7 @@ where
     A: Future<Output = Result<T, NodeError>>,
 {
     let asked = replicas.iter().enumerate().map(|(index, replica)| {
-        let answer = ask(index, replica.clone());
+        let answer = Timer::read(replica).time(ask(index, replica.clone()));
         async move { answer.await.map(|answer| (index, answer)) }
     });
     let (answers, errors): (Vec<_>, Vec<_>) =

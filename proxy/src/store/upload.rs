@@ -23,6 +23,7 @@ use super::encryption::chunks;
 use super::md5::{self, Hashers, Md5Chain, Md5Stream};
 use super::partial::{Partial, Position};
 use super::{ByteStream, NewObject, SharedStore, Store, StoreError, garbage};
+use crate::observe::record::carry;
 use encrypt::Encrypting;
 
 /// How long an aborted upload waits for its writes. The garbage collector deletes any block that arrives later.
@@ -326,7 +327,7 @@ impl Upload {
         self.blocks.begun += 1;
         let cipher = self.cipher().filter(|_| !md5.is_off()).cloned();
         let in_flight = self.blocks.track_write();
-        self.blocks.writes.spawn(async move {
+        self.blocks.writes.spawn(carry(async move {
             let next = async {
                 let hashers = || store.hashers.get_or_init(Hashers::start);
                 let flow = Flow::of_bucket(owner.account(), owner.container(), ());
@@ -350,7 +351,7 @@ impl Upload {
             let write = store.write_block(&owner, policy, id, (digest, data.clone()), &in_flight);
             let ((), ()) = tokio::try_join!(next, write)?;
             Ok(())
-        });
+        }));
         Ok(())
     }
 }
@@ -384,9 +385,9 @@ impl Blocks {
         let extent = Extent { data: self.data, len: bytes.len() as u64 };
         self.begun = 1;
         let in_flight = self.track_write();
-        self.writes.spawn(async move {
+        self.writes.spawn(carry(async move {
             store.write_block(&owner, policy, (extent.data, 0), (digest, bytes), &in_flight).await
-        });
+        }));
         self.drain(0).await?;
         Ok(extent)
     }

@@ -11,6 +11,7 @@ use super::account_acl::{self, Level};
 use super::call::Call;
 use super::error::{Answer, SwiftError};
 use crate::http::{empty, header};
+use crate::observe::record;
 use crate::store::StoreError;
 
 /// Begins the account of a project.
@@ -34,6 +35,7 @@ pub(super) enum Want {
 impl SwiftFront {
     /// `GET /auth/v1.0`: a token for a user and a key.
     pub(super) async fn log_in(&self, parts: &http::request::Parts) -> Answer {
+        record::describe(|names| names.operation.set(kodiak_listener::audit::LOGIN));
         if parts.method != Method::GET {
             return Err(SwiftError::status(StatusCode::METHOD_NOT_ALLOWED));
         }
@@ -44,7 +46,10 @@ impl SwiftFront {
         kodiak_listener::audit::describe("swift", kodiak_listener::audit::LOGIN, "");
         let login = match self.authenticator.login(user, &Secret::new(key)).await {
             Ok(login) => login,
-            Err(AuthError::Invalid) => return Err(unauthorized(None)),
+            Err(AuthError::Invalid) => {
+                record::refusal("The user or key is wrong.");
+                return Err(unauthorized(None));
+            }
             Err(AuthError::Unavailable(why)) => return Err(unavailable(&why)),
         };
         let host = header(&parts.headers, "host").unwrap_or("localhost");
@@ -52,6 +57,7 @@ impl SwiftFront {
             if crate::http::Client::of(&parts.extensions).secure { "https" } else { &self.settings.scheme };
         kodiak_listener::access::set_user(&login.principal.user);
         crate::audit::set_caller(&login.principal, &login.principal.user);
+        record::describe(|names| names.user.set(&login.principal.user));
         let token = login.token.expose();
         let response = Response::builder()
             .header("x-storage-url", format!("{scheme}://{host}/v1/{}", login.principal.account))
@@ -84,7 +90,10 @@ impl SwiftFront {
         let request = Request { method: call.method.as_str(), path: call.uri.path() };
         match self.authenticator.validate(token, request).await {
             Ok(principal) => Ok(principal),
-            Err(AuthError::Invalid) => Err(unauthorized(Some(call))),
+            Err(AuthError::Invalid) => {
+                record::refusal("The token is invalid or has expired.");
+                Err(unauthorized(Some(call)))
+            }
             Err(AuthError::Unavailable(why)) => Err(unavailable(&why)),
         }
     }
@@ -184,6 +193,7 @@ fn of_account(call: &Call, account: &str, want: Want) -> bool {
 
 /// 403 for somebody we know, 401 for anybody else.
 pub(super) fn denied(call: &Call) -> SwiftError {
+    record::refusal("No role in the account or account ACL allows it.");
     match call.principal {
         Some(_) => SwiftError::status(StatusCode::FORBIDDEN),
         None => unauthorized(Some(call)),

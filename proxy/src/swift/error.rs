@@ -53,6 +53,15 @@ impl SwiftError {
         self.status
     }
 
+    /// A message that was put together for this request may quote a secret, unless it explains a denial.
+    pub(super) fn traced_message(&self) -> &str {
+        match &self.message {
+            Some(Cow::Borrowed(fixed)) => fixed.trim_end(),
+            Some(denial) if self.status == StatusCode::FORBIDDEN => denial,
+            _ => "",
+        }
+    }
+
     /// What a report within another answer says of it.
     pub(super) fn explained(&self) -> String {
         match &self.message {

@@ -53,6 +53,7 @@ use kodiak_auth::Authenticator;
 use serde::{Deserialize, Serialize};
 
 use crate::http::{Front, RequestBody, RequestContext, ResponseBody};
+use crate::observe::record;
 use crate::store::SharedStore;
 use call::Call;
 use error::Answer;
@@ -109,6 +110,11 @@ impl SwiftFront {
             _ => {}
         }
         let mut call = Call::parse(parts, remapped.as_deref())?;
+        record::describe(|names| {
+            names.account.set(call.account());
+            names.bucket.set(call.container());
+            names.key.set(call.target.object.as_deref().unwrap_or(""));
+        });
         if call.method == Method::OPTIONS {
             return self.options(&call).await;
         }
@@ -122,6 +128,7 @@ impl SwiftFront {
             None if temp_url.is_some() => (call.account(), ""),
             None => ("", ""),
         };
+        record::describe(|names| names.user.set(user));
         crate::rate_limits::admit(account, user, call.container()).await?;
         let mut answer = match form {
             Some(boundary) => self.form_post(&call, &boundary, body).await,
@@ -175,6 +182,7 @@ impl Front for SwiftFront {
         let response = match self.answer(Request::from_parts(parts, ()), context.peer.ip(), &mut body).await {
             Ok(response) => response,
             Err(error) => {
+                record::error("", error.traced_message());
                 if !waits {
                     body.linger();
                 }

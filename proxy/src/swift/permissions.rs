@@ -17,6 +17,7 @@ use crate::access::{
 };
 use crate::http::{Client, has_expiry};
 use crate::large::{Guard, Reading};
+use crate::observe::record;
 use crate::policy::{Action, Context, Policy};
 use crate::store::{self, Actor, Api, BucketNames, EventOrigin, OpenObject, Store, StoreError};
 
@@ -46,7 +47,10 @@ impl<'a> Check<'a> {
         let delegated = match (&call.preauthorized, call.level.get()) {
             (Some(scope), _) if scope.covers(&container.name) => Delegated::Everything,
             // A temporary URL opens nothing outside its scope, not even public containers.
-            (Some(_), _) => return Verdict::NotGranted,
+            (Some(_), _) => {
+                record::refusal("It is outside the scope of the temporary URL.");
+                return Verdict::NotGranted;
+            }
             // Links lead into other accounts, whose account ACL is not looked up.
             _ if account != call.account() => Delegated::Nothing,
             (None, Some(Level::Read)) => Delegated::Read,

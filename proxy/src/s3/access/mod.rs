@@ -30,6 +30,7 @@ use super::operation::Operation;
 use crate::access::{self, BUCKET_CREATOR, Object, Resource, Verdict};
 use crate::http::RequestBody;
 use crate::large::{Guard, Reading};
+use crate::observe::record;
 use crate::policy::{Action, Fact, Policy, SignaturePlace, account_number};
 use crate::store::{OpenObject, Store, StoreError, Versioning, is_delete_marker};
 use facts::Facts;
@@ -172,6 +173,7 @@ impl S3Front {
     /// Decides an action regardless of the prefix of a limited key.
     fn decide_for_bucket(&self, call: &Call, action: Action) -> Verdict {
         if call.scope.as_ref().is_some_and(|scope| !scope.covers_bucket(call.account(), call.bucket())) {
+            record::refusal(access::Reason::OutsideScope);
             return Verdict::NotGranted;
         }
         let check = Check::of(call, action);
@@ -329,6 +331,7 @@ fn check_expected_owner(call: &Call, header: &str) -> Result<(), S3Error> {
         let ids =
             [Some(call.owner_id()), Some(&number), Some(account), account.strip_prefix("AUTH_"), creator];
         if !ids.into_iter().flatten().any(|id| id.as_bytes() == expected.as_bytes()) {
+            record::refusal(format_args!("The header {header} does not name the bucket's owner."));
             return Err(S3Error::access_denied());
         }
     }

@@ -66,6 +66,9 @@ impl S3Front {
     }
 
     pub(in crate::s3) fn require_bucket(&self, call: &Call) -> Result<(), S3Error> {
+        if call.record.is_none() {
+            crate::observe::record::refusal("The bucket does not exist.");
+        }
         match call.record {
             Some(_) => Ok(()),
             None if call.scope.is_some() => Err(S3Error::access_denied()),

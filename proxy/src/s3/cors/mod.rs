@@ -74,6 +74,7 @@ impl S3Front {
 
     /// Responds to an `OPTIONS` request. A signature in its URL belongs to the request that follows, and is ignored.
     pub(super) async fn preflight(&self, parts: Parts) -> Answer {
+        self.observe_unverified(&parts);
         let bad_request = |message| S3Error::new(StatusCode::BAD_REQUEST, "BadRequest", message);
         let forbidden = |message| S3Error::new(StatusCode::FORBIDDEN, "AccessForbidden", message);
         let sent = &parts.headers;

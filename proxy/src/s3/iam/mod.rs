@@ -45,6 +45,7 @@ use super::call::bucket_of_host;
 use super::error::{Answer, S3Error};
 use super::xml::Xml;
 use crate::http::{RequestBody, header};
+use crate::observe::record;
 use crate::policy::{Identity, member_arn};
 use crate::rate_limits;
 use wire::{Params, Service};
@@ -117,6 +118,7 @@ impl S3Front {
             let action = params.action()?;
             service = if sts::ACTIONS.contains(&action) { Service::Sts } else { Service::Iam };
             let operation = (service == Service::Iam).then(|| api::Operation::named(action)).transpose()?;
+            record::describe(|names| names.operation.set(action));
             if operation.map_or(action != "GetCallerIdentity", |operation| operation.changes) {
                 params.audit(service, action);
             }
@@ -160,6 +162,7 @@ impl S3Front {
         })?;
         let name = holder.identity.as_deref().and_then(Identity::arn).unwrap_or(&holder.principal.user);
         kodiak_listener::access::set_user(name);
+        record::describe(|names| names.user.set(name));
         crate::audit::set_caller(&holder.principal, name);
         let session = self.session(&claim.access_key, token).await?;
         Ok(Signer { access_key: claim.access_key, secret, holder, session })

@@ -125,6 +125,7 @@ fn allowed(policy: &[u8], fields: &Fields, bucket: &str, now: u64) -> Result<(u6
 impl S3Front {
     /// Stores the file of a form.
     pub(in crate::s3) async fn post_object(&self, mut parts: Parts, body: RequestBody) -> Answer {
+        self.observe_unverified(&parts);
         let kind = header(&parts.headers, "content-type").and_then(boundary).unwrap_or("").to_owned();
         let mut form = Form::new(body, &kind);
         let fields = form.fields().await?;
@@ -144,6 +145,7 @@ impl S3Front {
         let policy = STANDARD.decode(policy).unwrap_or_default();
         // No policy speaks of parameters: there are none.
         let mut call = Call::new(parts, Vec::new(), &self.settings, sender)?;
+        crate::s3::observe::call(&call, "");
         let (least, most) = match call.is_anonymous() {
             true => (0, u64::MAX),
             false => allowed(&policy, &fields, call.bucket(), self.store.now())?,

@@ -45,6 +45,7 @@ impl S3Front {
         cors: &mut CorsState,
         request_id: &str,
     ) -> Answer {
+        self.observe_unverified(&parts);
         let head = parts.method == Method::HEAD;
         let served = async {
             rate_limits::admit("", "", bucket).await?;

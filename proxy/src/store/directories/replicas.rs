@@ -4,6 +4,7 @@ use kodiak_storage_api::{
     Directory, DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Mode, NodeError, Replica, Tree,
 };
 
+use crate::observe::record::Timer;
 use crate::store::{Store, StoreError, Weakness, missing_record, quorum};
 
 /// Times a record is changed again because another change has a newer time.
@@ -114,7 +115,7 @@ impl Store {
         key: DirectoryKey,
     ) -> Result<(Vec<DirectoryInfo>, Deletion), NodeError> {
         if let [only] = replicas {
-            let info = only.node.read_directory(only.device, key).await?;
+            let info = Timer::read(only).time(only.node.read_directory(only.device, key)).await?;
             return Ok((info.into_iter().collect(), Deletion::None));
         }
         let ask = |_, replica: Replica| async move { replica.node.read_directory(replica.device, key).await };

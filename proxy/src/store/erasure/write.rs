@@ -10,6 +10,7 @@ use kodiak_storage_api::{BlockWrite, Health, NodeError, ObjectPath, Replica};
 use tokio::time::timeout;
 
 use super::Fragments;
+use crate::observe::record::Timer;
 use crate::store::StoreError;
 use crate::store::error::worst;
 
@@ -88,7 +89,8 @@ impl Fragments {
         let (mut slots, mut spares): (Vec<Slot>, _) = (self.replicas.iter().map(slot).collect(), None);
         let send = |(fragment, device): (usize, Replica)| {
             // A task, so that a straggler still gets its fragment.
-            let task = tokio::spawn(store(device.clone(), writes[fragment].clone()));
+            let task =
+                tokio::spawn(Timer::write(&device).time(store(device.clone(), writes[fragment].clone())));
             async move {
                 (
                     fragment,

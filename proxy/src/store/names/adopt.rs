@@ -155,13 +155,21 @@ impl Store {
         Ok(buckets)
     }
 
-    /// There is no index of accounts, so this scans the account ring. It needs a majority of every partition.
+    /// The accounts of users.
     pub(crate) async fn all_accounts(&self) -> Result<BTreeSet<String>, StoreError> {
+        self.accounts_where(is_user_account).await
+    }
+
+    /// There is no index of accounts, so this scans the account ring. It needs a majority of every partition.
+    pub(crate) async fn accounts_where(
+        &self,
+        is_wanted: fn(&str) -> bool,
+    ) -> Result<BTreeSet<String>, StoreError> {
         let map = self.current_map();
         let devices: Vec<Replica> = map.devices(Tree::Accounts)?.cloned().collect();
         let (mut accounts, mut failed) = (BTreeSet::new(), Vec::new());
         for device in devices {
-            if let Err(error) = self.accounts_on(&device, &mut accounts).await {
+            if let Err(error) = self.accounts_on(&device, is_wanted, &mut accounts).await {
                 failed.push((device, error));
             }
         }
@@ -176,7 +184,12 @@ impl Store {
         Ok(accounts)
     }
 
-    async fn accounts_on(&self, replica: &Replica, accounts: &mut BTreeSet<String>) -> Result<(), NodeError> {
+    async fn accounts_on(
+        &self,
+        replica: &Replica,
+        is_wanted: fn(&str) -> bool,
+        accounts: &mut BTreeSet<String>,
+    ) -> Result<(), NodeError> {
         let (tree, node, device) = (Tree::Accounts, &replica.node, replica.device);
         let all = self.current_map().partitions(tree)?;
         for partitions in all.chunks(PARTITIONS_AT_ONCE) {
@@ -188,7 +201,7 @@ impl Store {
                     for item in page.items.into_iter().filter(|item| !item.deleted) {
                         let ItemKey::Directory(key) = item.key else { continue };
                         let name = node.read_directory(device, key).await?.map(|info| info.directory.name);
-                        accounts.extend(name.filter(|name| is_user_account(name)));
+                        accounts.extend(name.filter(|name| is_wanted(name)));
                     }
                     query.after = page.next;
                     if query.after.is_none() {

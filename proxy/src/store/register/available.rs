@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::rounds::unanswered;
 use super::{ATTEMPTS, Draft, GRACE, Proposal, Register, has_blocks, timed, undecided};
+use crate::observe::record::Timer;
 use crate::store::{StoreError, quorum};
 
 /// A container that is `available` is never split: its rows are where they belong wherever they are stored.
@@ -87,7 +88,10 @@ impl Register<'_> {
         let offer = |replica: &Replica| {
             let write = ObjectWrite { row: None, ..self.object_write(0, proposal) };
             let replica = replica.clone();
-            tokio::spawn(async move { replica.node.write_object(replica.device, write).await })
+            tokio::spawn(
+                Timer::write(&replica)
+                    .time(async move { replica.node.write_object(replica.device, write).await }),
+            )
         };
         let mut asked: FuturesUnordered<_> = seats.by_ref().take(self.replicas.len()).map(offer).collect();
         let mut spread = Spread::default();
@@ -168,7 +172,9 @@ impl Register<'_> {
         let mut seats = self.seats.iter().enumerate();
         let ask = |(index, replica): (usize, &Replica)| {
             let (replica, key) = (replica.clone(), self.key);
-            async move { (index, replica.node.read_object(replica.device, key, data).await) }
+            async move {
+                (index, Timer::read(&replica).time(replica.node.read_object(replica.device, key, data)).await)
+            }
         };
         let mut asked: FuturesUnordered<_> = seats.by_ref().take(self.replicas.len()).map(ask).collect();
         let (mut answered, mut own, mut errors) = (0, false, Vec::new());

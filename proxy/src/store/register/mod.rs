@@ -30,6 +30,7 @@ pub(super) use turn::Turns;
 
 use super::shards::{self, Part};
 use super::{Store, StoreError, Weakness, quorum};
+use crate::observe::record::Timer;
 
 /// Ballots of one operation at most. Each failure teaches the clock the newest ballot, so a second one
 /// already needs a writer elsewhere in between.
@@ -127,7 +128,11 @@ impl<'s> Register<'s> {
         if let [only] = replicas.as_slice()
             && map.mode(policy)? == Mode::Strict
         {
-            match only.node.read_object(only.device, key, data).await.map_err(StoreError::from) {
+            match Timer::read(only)
+                .time(only.node.read_object(only.device, key, data))
+                .await
+                .map_err(StoreError::from)
+            {
                 Err(StoreError::OldMap) => {}
                 read => return read,
             }

@@ -7,6 +7,7 @@ use kodiak_storage_api::{
 use super::full::ReadMode;
 use super::rounds::Round;
 use super::{ATTEMPTS, Draft, Proposal, Register};
+use crate::observe::record::Timer;
 use crate::store::{StoreError, Weakness, quorum};
 
 /// What a replica has of the name.
@@ -45,7 +46,7 @@ impl Register<'_> {
             return Box::pin(self.read_available(data)).await;
         }
         if let [only] = self.replicas.as_slice() {
-            return Ok(only.node.read_object(only.device, self.key, data).await?);
+            return Ok(Timer::read(only).time(only.node.read_object(only.device, self.key, data)).await?);
         }
         let mut mode = ReadMode::Nearest;
         for attempt in 0..ATTEMPTS {

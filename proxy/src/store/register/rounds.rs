@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::super::error::worst;
 use super::{ATTEMPTS, GRACE, Proposal, Register};
+use crate::observe::record::Timer;
 use crate::store::{StoreError, Weakness, handoff, missing_record, pair, quorum};
 
 /// How long to wait for a replica that stores the listing entry with the object, before the entry is written separately.
@@ -230,7 +231,7 @@ impl Register<'_> {
     ) -> impl Future<Output = Result<(), NodeError>> + Send + use<> {
         let write = self.object_write(index, proposal);
         let replica = replica.clone();
-        async move { replica.node.write_object(replica.device, write).await }
+        Timer::write(&replica).time(async move { replica.node.write_object(replica.device, write).await })
     }
 
     pub(super) fn object_write(&self, index: usize, proposal: &Proposal) -> ObjectWrite {
@@ -349,7 +350,12 @@ impl Register<'_> {
         let row = proposal.version.row(&self.path, self.key.policy, proposal.stamp.ballot);
         let write = |index: usize| {
             let sources = pair::sources(replicas);
-            tokio::spawn(pair::write_row(replicas[index].clone(), sources, directory, row.clone()))
+            tokio::spawn(Timer::write(&replicas[index]).time(pair::write_row(
+                replicas[index].clone(),
+                sources,
+                directory,
+                row.clone(),
+            )))
         };
         let mut asked: FuturesUnordered<_> = (0..replicas.len()).filter(wanted).map(write).collect();
         let (mut gone, mut moved, mut errors) = (0, 0, Vec::new());
@@ -398,7 +404,14 @@ impl Register<'_> {
     ) -> Result<Option<Promises>, StoreError> {
         let ask = |(index, replica): (usize, &Replica)| {
             let (replica, key) = (replica.clone(), self.key);
-            async move { (index, replica.node.prepare(replica.device, key, ballot, origin).await) }
+            async move {
+                (
+                    index,
+                    Timer::write(&replica)
+                        .time(replica.node.prepare(replica.device, key, ballot, origin))
+                        .await,
+                )
+            }
         };
         let mut asked: FuturesUnordered<_> = self.replicas.iter().enumerate().map(ask).collect();
         let mut promises = Promises {

@@ -23,6 +23,7 @@ const COUNTS: &[&str] = &[
     "image.quotas.image_count_total",
     "image.quotas.image_count_uploading",
     "image.uploads",
+    "metrics.buckets",
     "network.physical_networks.*.mtu",
     "network.physical_networks.*.vlans.*",
     "network.switches.*.port",

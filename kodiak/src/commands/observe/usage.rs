@@ -1,0 +1,130 @@
+//! `kodiak usage`: the space of each account and bucket.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bytesize::ByteSize;
+use clap::Args;
+use kodiak_node::s3_client::Target;
+use kodiak_proxy::observe::{self, Space, USAGE_ROUTE, UsageRow};
+use serde_json::json;
+
+use super::{INVALID_RESPONSE, ask, print_json, print_lines, table};
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+/// See `kodiak usage --help`.
+#[derive(Args, Debug)]
+#[command(after_help = "Examples:
+  kodiak usage
+  kodiak usage --bucket backups --old-versions
+  kodiak usage --limit 10000 --json")]
+pub struct Usage {
+    /// Only this account, such as `AUTH_kodiak`.
+    #[arg(long)]
+    account: Option<String>,
+    /// Only buckets of this name.
+    #[arg(long)]
+    bucket: Option<String>,
+    /// Show old versions apart from current ones. This lists the current objects of each versioned bucket.
+    #[arg(long)]
+    old_versions: bool,
+    /// Name at most this many buckets, the largest first.
+    #[arg(long, default_value_t = 50)]
+    limit: usize,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs the command.
+pub fn run(options: Usage) -> Result<()> {
+    let server = options.target.connect(if options.old_versions { LISTING_TIMEOUT } else { TIMEOUT })?;
+    let query = json!({
+        "account": options.account,
+        "bucket": options.bucket,
+        "limit": options.limit,
+        "old_versions": options.old_versions,
+    });
+    let usage: observe::Usage =
+        serde_json::from_slice(&ask(&server, USAGE_ROUTE, &query)?).context(INVALID_RESPONSE)?;
+
+    if options.json {
+        print_json(&usage)?;
+    } else {
+        print_lines(&[options.tables(&usage), notes(&usage)].concat());
+    }
+    ensure!(
+        usage.unreadable_accounts.is_empty(),
+        "some accounts could not be read. Run `kodiak status` to see whether nodes or disks are down"
+    );
+    Ok(())
+}
+
+impl Usage {
+    fn tables(&self, usage: &observe::Usage) -> Vec<String> {
+        let versions = if self.old_versions { "OLD VERSIONS" } else { "ALL VERSIONS" };
+        let heading = |name| ["OBJECTS", "SIZE", versions, "UNFINISHED UPLOADS", "ON DISK", name];
+        let row = |UsageRow { account, bucket, space, .. }: &UsageRow| match bucket {
+            Some(bucket) => self.cells(space, format!("{account}/{bucket}")),
+            None => self.cells(space, account.clone()),
+        };
+        let total = usage.total.iter().map(|total| self.cells(total, "Total".into()));
+
+        let mut lines = table(heading("ACCOUNT"), usage.accounts.iter().map(row).chain(total));
+        lines.push(String::new());
+        lines.extend(table(heading("BUCKET"), usage.buckets.iter().map(row)));
+        lines
+    }
+
+    fn cells(&self, space: &Space, name: String) -> [String; 6] {
+        let both = |(count, bytes): (u64, u64)| match (count, bytes) {
+            (0, 0) => "-".to_owned(),
+            _ => format!("{} in {count}", ByteSize(bytes)),
+        };
+        let versions = match self.old_versions {
+            true => space.old_versions.zip(space.old_version_bytes).map_or("?".into(), both),
+            false => both((space.versions, space.version_bytes)),
+        };
+        [
+            space.objects.to_string(),
+            ByteSize(space.bytes).to_string(),
+            versions,
+            both((space.uploads, space.upload_bytes)),
+            ByteSize(space.disk_bytes).to_string(),
+            name,
+        ]
+    }
+}
+
+fn notes(usage: &observe::Usage) -> Vec<String> {
+    let mut notes = Vec::new();
+    if usage.omitted_buckets > 0 {
+        notes.push(format!(
+            "Smaller buckets not shown: {}. Raise --limit to see them.",
+            usage.omitted_buckets
+        ));
+    }
+    if usage.accounts.iter().any(|account| account.space.old_versions.is_none()) {
+        notes.push(
+            "ALL VERSIONS includes the current ones. Add --old-versions to see the old ones apart.".into(),
+        );
+    }
+    for node in &usage.nodes {
+        notes.extend(node.problem.iter().map(|problem| format!("Node {}: {problem}.", node.name)));
+    }
+    if usage.total.is_some() && usage.nodes.iter().any(|node| node.problem.is_some()) {
+        notes.push("The figures come from a majority of the replicas, and include every bucket.".into());
+    }
+    for (account, why) in &usage.unreadable_accounts {
+        notes.push(format!("The account {account} is missing: {why}."));
+    }
+
+    if !notes.is_empty() {
+        notes.insert(0, String::new());
+    }
+    notes
+}

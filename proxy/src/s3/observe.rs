@@ -1,0 +1,132 @@
+//! Describes S3 requests for [`crate::observe`], and serves its routes.
+
+use std::sync::Arc;
+
+use http::request::Parts;
+use http::{Method, StatusCode};
+use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
+
+use super::S3Front;
+use super::access::split_qualified;
+use super::call::{Call, bucket_of_host};
+use super::error::{Answer, S3Error};
+use super::keys::routes::json;
+use super::operation::Operation;
+use crate::http::{RequestBody, header};
+use crate::observe::{Observer, TOP_ROUTE, TRACE_ROUTE, USAGE_ROUTE, UsageError, record};
+
+pub(super) const ROUTES: [&str; 3] = [USAGE_ROUTE, TRACE_ROUTE, TOP_ROUTE];
+/// A query is passed on to the other nodes, which accept only small messages.
+const MAX_QUERY: usize = 8 << 10;
+
+/// Call it after the authentication. `access_key` may be empty.
+pub(super) fn call(call: &Call, access_key: &str) {
+    record::describe(|names| {
+        names.user.set(call.caller_name());
+        names.bucket.set(call.bucket());
+        names.key.set(call.key());
+        if call.scope.is_some() {
+            names.limited_key.set(access_key);
+        }
+    });
+}
+
+pub(super) fn operation(call: &Call, operation: Operation) {
+    record::describe(|names| match operation {
+        Operation::GetObject if call.is_head() => names.operation.set("HeadObject"),
+        Operation::GetObject => names.operation.set("GetObject"),
+        Operation::FixedConfiguration => {}
+        _ => names.operation.format(format_args!("{operation:?}")),
+    });
+}
+
+/// Kodiak's own routes are named by their parameter, and have no admission.
+pub(super) fn admin_route(call: &Call) {
+    if let Some(route) = super::ADMIN_ROUTES.iter().find(|route| call.has(route)) {
+        record::describe(|names| names.operation.set(route));
+    }
+    record::admitted();
+}
+
+/// Call it once the bucket is resolved. A later call, for the source of a copy, changes nothing.
+pub(super) fn resolved(call: &Call, key: &str) {
+    record::describe(|names| {
+        if names.account.is_empty() {
+            names.account.set(call.account());
+            names.bucket.set(call.bucket());
+            names.key.set(key);
+        }
+    });
+}
+
+/// A message that was put together for this request may quote a secret, unless it explains a denial.
+pub(super) fn error(error: &S3Error) {
+    let message = match error.message() {
+        message if message == S3Error::access_denied().message() => "",
+        message if message.starts_with("Invalid according to Policy") => "The form does not meet its policy.",
+        message if error.has_fixed_message() || error.code == "AccessDenied" => message,
+        _ => "",
+    };
+    record::error(error.code, message);
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, S3Error> {
+    if body.len() > MAX_QUERY {
+        return Err(S3Error::too_long("query", MAX_QUERY));
+    }
+    serde_json::from_slice(body)
+        .map_err(|error| S3Error::invalid_argument(format!("Invalid query: {error}.")))
+}
+
+impl S3Front {
+    /// Records the requests of this front's listener, and serves the observer's routes. Call it before serving.
+    pub fn serve_observer(&self, observer: Arc<Observer>) {
+        let _ = self.observer.set(observer);
+    }
+
+    /// Names the target of a request that may never become a [`Call`].
+    pub(super) fn observe_unverified(&self, parts: &Parts) {
+        let path = percent_decode_str(parts.uri.path()).decode_utf8_lossy();
+        let path = path.strip_prefix('/').unwrap_or(&path);
+        let of_host = self
+            .website_bucket(&parts.headers)
+            .or_else(|| bucket_of_host(header(&parts.headers, "host").unwrap_or(""), &self.settings.domains));
+        let (bucket, key) = match &of_host {
+            Some(bucket) => (bucket.as_str(), path),
+            None => path.split_once('/').unwrap_or((path, "")),
+        };
+        record::describe(|names| {
+            names.bucket.set(split_qualified(bucket).map_or(bucket, |(_, bare)| bare));
+            names.key.set(key);
+        });
+    }
+
+    pub(super) async fn answer_observer(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        if call.is_restricted() || !call.principal.reseller_admin {
+            return Err(S3Error::denied(
+                "Only an administrator of the store, with an unlimited key, can see its usage and requests.",
+            ));
+        }
+        if call.method != Method::POST {
+            return Err(S3Error::method_not_allowed());
+        }
+        let observer = self.observer.get().ok_or_else(S3Error::not_implemented)?;
+        let body = self.receive_xml(call, body).await?;
+        record::hide();
+
+        if call.has(TRACE_ROUTE) {
+            return json(&observer.trace(parse(&body)?).await);
+        }
+        if call.has(TOP_ROUTE) {
+            return json(&observer.top(parse(&body)?).await);
+        }
+        match observer.usage(parse(&body)?).await {
+            Ok(usage) => json(&usage),
+            Err(UsageError::Invalid(why)) => Err(S3Error::invalid_argument(why)),
+            Err(UsageError::Unavailable(why)) => {
+                Err(S3Error::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", why))
+            }
+        }
+    }
+}
