@@ -266,7 +266,7 @@ rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built fro
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cloud/run tests/cloud/guests_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/fail_back_from_release.py
-	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py tests/operator/root_key_from_release.py
+	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py tests/operator/root_key_from_release.py tests/operator/watching_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/server_disks_from_release.py
 
 arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
@@ -342,6 +342,9 @@ bench-projects: build ## Compare creates and lists in projects of 1,000 and 10,0
 
 bench-s3: build ## Measure the cost of policies, sessions, logging and encryption (ARGS="--before OTHER-KODIAK")
 	@$(ENV) bench/s3/features.py "$$CARGO_TARGET_DIR/release" $(ARGS)
+
+bench-watched: build ## Measure the cost of kodiak trace, kodiak top and bucket metrics (ARGS="--before OTHER-KODIAK")
+	@$(ENV) bench/s3/watched.py "$$CARGO_TARGET_DIR/release" $(ARGS)
 
 bench-transfers: build ## Measure import beside rclone, and bucket replication (ARGS="--before OTHER-KODIAK")
 	@$(ENV) bench/peers/transfers.py "$$CARGO_TARGET_DIR/release" $(ARGS)
