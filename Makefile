@@ -266,7 +266,7 @@ rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built fro
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cloud/run tests/cloud/guests_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/fail_back_from_release.py
-	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py tests/operator/root_key_from_release.py tests/operator/watching_from_release.py
+	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py tests/operator/root_key_from_release.py tests/operator/watching_from_release.py tests/operator/classes_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/server_disks_from_release.py
 
 arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
@@ -309,6 +309,9 @@ bench-erasure: build ## Measure 4+2 on six devices beside MinIO, with a disk mis
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak-bench" micro spinning
 	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" --stores kodiak-disks,kodiak-degraded,minio-ec \
 		--loads put,first-get,get --sizes 4KiB,1MiB,64MiB $(ARGS)
+
+bench-mixed: build ## Measure the SSD class beside saturated, simulated spinning disks
+	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak-bench" micro mixed $(ARGS)
 
 bench-cores: build ## Compare the small-object rate on two cores with that on one
 	@$(ENV) bench/scale/cores.py "$$CARGO_TARGET_DIR/release" $(ARGS)

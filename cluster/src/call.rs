@@ -32,6 +32,7 @@ use crate::{
     Response,
 };
 
+mod classes;
 mod query;
 mod replicas;
 
@@ -304,6 +305,11 @@ pub async fn answer(
     if request.uri().path() == replicas::PATH {
         let caller = membership.identify(certificate.map(|der| der.as_ref()));
         let served = timeout(MAJORITY + ANSWER, replicas::serve(membership.clone(), caller, request)).await;
+        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
+    }
+    if request.uri().path() == classes::PATH {
+        let caller = membership.identify(certificate.map(|der| der.as_ref()));
+        let served = timeout(MAJORITY + ANSWER, classes::serve(membership.clone(), caller, request)).await;
         return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
     }
     if request.uri().path() == query::PATH {

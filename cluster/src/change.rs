@@ -8,6 +8,7 @@ use subtle::ConstantTimeEq;
 
 use crate::{ClusterMap, KeyDigest, MemberDevice, Mode, TokenHash};
 
+mod classes;
 mod error;
 mod members;
 mod policies;
@@ -16,6 +17,8 @@ mod replicas;
 mod rings;
 mod standings;
 
+pub use classes::ClassChange;
+pub(crate) use classes::join_class;
 pub use error::ChangeError;
 pub use replicas::ReplicaCount;
 pub(crate) use rings::is_growing;
@@ -261,7 +264,10 @@ pub fn apply_around(
                 return Ok(None);
             }
         }
-        Change::AddPolicy(new) => policies::add(&mut next, new, now)?,
+        Change::AddPolicy(new) => {
+            policies::add(&mut next, new, now)?;
+            classes::check_raised_counts(map, &next)?;
+        }
         Change::SetPolicy { name, update } => {
             policies::set(&mut next, name, update)?;
             if (&next.policies, next.default_policy) == (&map.policies, map.default_policy) {

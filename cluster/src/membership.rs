@@ -21,6 +21,7 @@ use crate::{
 
 mod abstain;
 pub(crate) mod audit;
+mod classes;
 mod propose;
 mod settle;
 
@@ -104,6 +105,8 @@ pub struct Membership {
     pub(crate) on_query: OnceLock<OnQuery>,
     on_operation: OnceLock<audit::OnOperation>,
     may_be_rolled_back: OnceLock<abstain::Condition>,
+    /// See [`Membership::propose_class`].
+    proposed_classes: Mutex<HashMap<String, String>>,
     /// Where this process serves the cluster, once it does.
     address: OnceLock<SocketAddr>,
     /// Whether a task fetches a newer map.
@@ -132,6 +135,7 @@ impl Membership {
             on_query: OnceLock::new(),
             on_operation: OnceLock::new(),
             may_be_rolled_back: OnceLock::new(),
+            proposed_classes: Mutex::default(),
             address: OnceLock::new(),
             fetching: AtomicBool::new(false),
             proposing: tokio::sync::Mutex::default(),

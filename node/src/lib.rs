@@ -17,6 +17,7 @@ mod admin;
 pub mod audit;
 pub mod bootstrap;
 pub mod checkpoint;
+pub mod classes;
 mod clock;
 pub mod config;
 pub mod control_plane;

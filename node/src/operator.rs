@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use kodiak_cluster::change::ClassChange;
 use kodiak_cluster::message::{CallError, NodeStatus};
 use kodiak_cluster::{
     Change, ClusterMap, Epoch, Fingerprint, Home, Peer, Peers, Refusal, Request, Response, TlsPeers,
@@ -123,6 +124,22 @@ impl Operator {
             );
         }
         Ok(())
+    }
+
+    /// Has the first voter that responds change the classes, starting with this node.
+    pub fn set_classes(&mut self, change: &ClassChange) -> Result<()> {
+        let mut voters = self.members();
+        voters.retain(|peer| self.map.voters().any(|voter| voter.name == peer.name));
+        let mut failures = Vec::new();
+        for peer in voters {
+            match self.runtime.block_on(self.peers.set_classes(&peer, change.clone())) {
+                Ok(Response::Done(_)) => return self.refresh(),
+                Ok(Response::Refused(refusal)) => return Err(refusal.into()),
+                Ok(_) => failures.push(format!("{}: unexpected response", peer.name)),
+                Err(CallError(error)) => failures.push(format!("{}: {error}", peer.name)),
+            }
+        }
+        bail!("no voting node accepted the classes ({})", failures.join("; "))
     }
 
     /// Gets the newest map that a member has.

@@ -39,6 +39,8 @@ pub enum Query {
     RootKey(History),
     /// A question for the member's [`kodiak_proxy::observe::Observer`].
     Observe(String),
+    /// The response is a [`crate::classes::review::Stock`], or the text of an error.
+    Stock,
 }
 
 impl Query {
@@ -47,7 +49,7 @@ impl Query {
         let peer = Peer { name: member.name.clone(), address: member.address, key: Some(member.key) };
         let text = serde_json::to_string(&self)?;
         let response = match self {
-            Query::Survey(_) => peers.query_within(&peer, text, SURVEY_TIMEOUT).await?,
+            Query::Survey(_) | Query::Stock => peers.query_within(&peer, text, SURVEY_TIMEOUT).await?,
             _ => peers.query(&peer, text).await?,
         };
         Ok(response.map(|text| serde_json::from_str(&text)).transpose()?)
@@ -73,6 +75,7 @@ impl Sources {
             Query::Positions(sent) => serde_json::to_string(&self.witness.respond(caller, sent).await),
             Query::RootKey(theirs) => serde_json::to_string(&self.root_key.hear(theirs).await),
             Query::Observe(question) => self.observer.respond(&question),
+            Query::Stock => serde_json::to_string(&self.stock().await.map_err(|error| format!("{error:#}"))),
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
             Query::UnlistedLoss(subject) => {

@@ -114,6 +114,21 @@ tests:
           - exp_labels: { instance: n1, device: d1, severity: warning }
             exp_annotations: { summary: "Device d1 of n1 is over 85% full. Add a device." }
 
+  - name: a class with 10% free, but not one that is gone
+    interval: 1m
+    input_series:
+      - { series: 'kodiak_class_available_bytes{instance="n1",class="ssd"}', values: 30x4 10x20 }
+      - { series: 'kodiak_class_size_bytes{instance="n1",class="ssd"}', values: 100x25 }
+      - { series: 'kodiak_class_available_bytes{instance="n1",class="old"}', values: 0x25 }
+      - { series: 'kodiak_class_size_bytes{instance="n1",class="old"}', values: 0x25 }
+    alert_rule_test:
+      - { alertname: KodiakClassFilling, eval_time: 12m }
+      - alertname: KodiakClassFilling
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { class: ssd, severity: warning }
+            exp_annotations: { summary: "Device class ssd is over 80% full. Add devices of that class." }
+
   - name: a device at its reserve
     interval: 1m
     input_series:

@@ -1,6 +1,7 @@
 //! The ring while it is being changed.
 
 use crate::RingError;
+use crate::class::Classes;
 use crate::rebalance;
 use crate::ring::{Assignment, Device, Ring};
 
@@ -84,6 +85,7 @@ pub struct RingBuilder {
     pub(crate) assignment: Option<Assignment>,
     /// For each partition: the hour after that in which a replica last moved; 0 for never.
     pub(crate) moved_at: Vec<u32>,
+    pub(crate) classes: Classes,
 }
 
 impl RingBuilder {
@@ -113,6 +115,7 @@ impl RingBuilder {
             removed: Vec::new(),
             assignment: None,
             moved_at: Vec::new(),
+            classes: Classes::default(),
         };
         builder.set_replicas(replicas)?;
         builder.epoch = 1;
@@ -215,6 +218,7 @@ impl RingBuilder {
     /// When there is no such device.
     pub fn remove_device(&mut self, id: u32) -> Result<(), RingError> {
         let position = self.position(id)?;
+        self.classes.devices.remove(&id);
         if self.assignment.is_none() {
             self.devices.remove(position);
             self.removed.remove(position);
@@ -286,13 +290,17 @@ impl RingBuilder {
         Ok(Rebalanced { moved, balance: self.balance(), dispersion: dispersion.percent() })
     }
 
-    /// The ring for servers, as of the last rebalance.
+    /// The ring for servers, as of the last rebalance. Devices outside its class have the weight 0 there.
     ///
     /// # Errors
     /// [`RingError::NotBalanced`] before the first rebalance.
     pub fn ring(&self) -> Result<Ring, RingError> {
         let assignment = self.assignment.clone().ok_or(RingError::NotBalanced)?;
-        Ok(Ring::new(self.part_power, self.epoch, self.devices.clone(), assignment))
+        let mut devices = self.devices.clone();
+        for device in devices.iter_mut().filter(|device| !self.classes.admits(device)) {
+            device.weight = 0.0;
+        }
+        Ok(Ring::new(self.part_power, self.epoch, devices, assignment, self.classes.clone()))
     }
 
     /// Bits of the hash that choose the partition.
@@ -340,12 +348,13 @@ impl RingBuilder {
         (self.replicas * self.partitions() as f64).round() as usize
     }
 
-    /// Weight that counts for placement: none for a device that leaves.
+    /// Weight that counts for placement: none for a device that leaves, or is outside the ring's class.
     pub(crate) fn effective_weight(&self, position: usize) -> f64 {
-        if self.removed[position] { 0.0 } else { self.devices[position].weight }
+        let device = &self.devices[position];
+        if self.removed[position] || !self.classes.admits(device) { 0.0 } else { device.weight }
     }
 
-    fn position(&self, id: u32) -> Result<usize, RingError> {
+    pub(crate) fn position(&self, id: u32) -> Result<usize, RingError> {
         let found = self.devices.binary_search_by_key(&id, |device| device.id);
         found.ok().filter(|&position| !self.removed[position]).ok_or(RingError::UnknownDevice(id))
     }

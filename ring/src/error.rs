@@ -91,6 +91,9 @@ pub enum RingError {
         /// What this program reads.
         known: u32,
     },
+    /// The name of a device class is not valid.
+    #[error("invalid class {0:?}: use 1 to 32 characters from a-z, 0-9 and '-', and not the word \"any\"")]
+    Class(String),
     /// The file ends early.
     #[error(
         "the ring file is truncated ({len} bytes): copy it again from another node or restore the backup"

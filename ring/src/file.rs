@@ -5,7 +5,7 @@
 //! | offset | bytes | what |
 //! | --- | --- | --- |
 //! | 0 | 8 | magic `KODKRING` |
-//! | 8 | 4 | format version, 1 |
+//! | 8 | 4 | format version: 1, or 2 if the ring or a device has a class |
 //! | 12 | 4 | partition power |
 //! | 16 | 8 | replica count (f64) |
 //! | 24 | 8 | overload (f64) |
@@ -18,16 +18,20 @@
 //! | 64 | | *n* devices: id, region, zone (4 bytes each), leaves (1: 0 or 1), weight (8, f64), node and name (each: 2 bytes length, UTF-8) |
 //! | | 2 × *s* × 2^power | slots: position of the device in the table, 65,535 for none |
 //! | | 4 × 2^power | hour after each partition's last move, 0 for never (absent when *s* is 0) |
+//! | | | only in version 2: the class of the ring, then of each device (each: 1 byte length, 0 for none, ASCII) |
 //! | end - 32 | 32 | BLAKE3 of everything before |
 
 use std::path::Path;
 
 use crate::RingError;
 use crate::builder::{MAX_DEVICES, MAX_PART_POWER, MAX_REPLICAS, RingBuilder, check_name, check_weight};
+use crate::class::check_class;
 use crate::ring::{Assignment, Device, NO_DEVICE, Ring};
 
 pub(crate) const MAGIC: &[u8; 8] = b"KODKRING";
 pub(crate) const VERSION: u32 = 1;
+/// Releases up to 0.3.0 refuse it. They would spread the data over all classes.
+const VERSION_WITH_CLASSES: u32 = 2;
 const CHECKSUM: usize = 32;
 /// Epochs grow by one with each change: none comes near this, and none that is read can overflow.
 pub(crate) const MAX_EPOCH: u64 = u64::MAX / 2;
@@ -72,7 +76,8 @@ impl RingBuilder {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(MAGIC);
-        out.extend_from_slice(&VERSION.to_le_bytes());
+        let version = if self.classes.is_empty() { VERSION } else { VERSION_WITH_CLASSES };
+        out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&u32::from(self.part_power).to_le_bytes());
         out.extend_from_slice(&self.replicas.to_le_bytes());
         out.extend_from_slice(&self.overload.to_le_bytes());
@@ -97,6 +102,13 @@ impl RingBuilder {
             assignment.slots.iter().for_each(|slot| out.extend_from_slice(&slot.to_le_bytes()));
             self.moved_at.iter().for_each(|hour| out.extend_from_slice(&hour.to_le_bytes()));
         }
+        if version == VERSION_WITH_CLASSES {
+            let of_devices = self.devices.iter().map(|device| self.classes.of(device));
+            for class in [self.classes.limit()].into_iter().chain(of_devices).map(Option::unwrap_or_default) {
+                out.push(class.len() as u8);
+                out.extend_from_slice(class.as_bytes());
+            }
+        }
         let checksum = blake3::hash(&out);
         out.extend_from_slice(checksum.as_bytes());
         out
@@ -115,8 +127,8 @@ impl RingBuilder {
         }
         let mut header = Cursor { rest: &bytes[MAGIC.len()..], len: bytes.len() };
         let found = header.u32()?;
-        if found != VERSION {
-            return Err(RingError::Version { found, known: VERSION });
+        if found != VERSION && found != VERSION_WITH_CLASSES {
+            return Err(RingError::Version { found, known: VERSION_WITH_CLASSES });
         }
         let body = bytes.len().saturating_sub(CHECKSUM);
         if blake3::hash(&bytes[..body]).as_bytes() != &bytes[body..] {
@@ -174,6 +186,16 @@ impl<'a> Cursor<'a> {
         self.array().map(f64::from_le_bytes)
     }
 
+    fn class(&mut self) -> Result<Option<String>, RingError> {
+        let [len] = self.array()?;
+        if len == 0 {
+            return Ok(None);
+        }
+        let name = String::from_utf8_lossy(self.take(usize::from(len))?);
+        check_class(&name).map_err(|error| corrupt(error.to_string()))?;
+        Ok(Some(name.into_owned()))
+    }
+
     fn text(&mut self, what: &'static str) -> Result<String, RingError> {
         let len = self.u16()?;
         let bytes = self.take(usize::from(len))?;
@@ -190,7 +212,8 @@ fn corrupt(text: impl Into<String>) -> RingError {
 /// The builder and what follows it: the checksum of a sound file.
 fn parse(bytes: &[u8]) -> Result<(RingBuilder, &[u8]), RingError> {
     let mut cursor = Cursor { rest: bytes, len: bytes.len() };
-    cursor.take(MAGIC.len() + 4)?;
+    cursor.take(MAGIC.len())?;
+    let version = cursor.u32()?;
     let part_power = cursor.u32()?;
     let (replicas, overload) = (cursor.f64()?, cursor.f64()?);
     let (epoch, seed) = (cursor.u64()?, cursor.u64()?);
@@ -230,6 +253,12 @@ fn parse(bytes: &[u8]) -> Result<(RingBuilder, &[u8]), RingError> {
         builder.moved_at =
             hours.map(|four| u32::from_le_bytes([four[0], four[1], four[2], four[3]])).collect();
         builder.assignment = Some(Assignment { stride, slots });
+    }
+    if version == VERSION_WITH_CLASSES {
+        builder.classes.limit = cursor.class()?;
+        for device in &builder.devices {
+            builder.classes.devices.extend(cursor.class()?.map(|class| (device.id, class)));
+        }
     }
     if cursor.rest.len() < CHECKSUM {
         return Err(RingError::Truncated { len: bytes.len() });
@@ -295,6 +324,27 @@ mod tests {
     }
 
     #[test]
+    fn only_a_ring_with_classes_has_the_second_format() {
+        let mut builder = sample();
+        builder.set_device_class(1, Some("ssd")).unwrap();
+        builder.limit_to_class(Some("hdd")).unwrap();
+        let bytes = builder.to_bytes();
+        assert_eq!(bytes[8], 2);
+        assert!(bytes[..bytes.len() - CHECKSUM].ends_with(b"\x03hdd\0\x03ssd\0"));
+        assert_eq!(RingBuilder::from_bytes(&bytes).unwrap(), builder);
+        for len in 0..bytes.len() {
+            assert!(
+                matches!(RingBuilder::from_bytes(&bytes[..len]), Err(RingError::Truncated { .. })),
+                "{len}"
+            );
+        }
+
+        builder.set_device_class(1, None).unwrap();
+        builder.limit_to_class(None).unwrap();
+        assert_eq!(builder.to_bytes()[8], 1);
+    }
+
+    #[test]
     fn each_kind_of_damage_has_its_own_error() {
         let bytes = sample().to_bytes();
         for len in 0..bytes.len() {
@@ -303,8 +353,8 @@ mod tests {
         }
         assert!(matches!(RingBuilder::from_bytes(b"R1NG and more"), Err(RingError::NotARing)));
         let mut newer = bytes.clone();
-        newer[8] = 2;
-        assert!(matches!(RingBuilder::from_bytes(&newer), Err(RingError::Version { found: 2, known: 1 })));
+        newer[8] = 3;
+        assert!(matches!(RingBuilder::from_bytes(&newer), Err(RingError::Version { found: 3, known: 2 })));
         let mut flipped = bytes.clone();
         flipped[40] ^= 1;
         assert!(matches!(RingBuilder::from_bytes(&flipped), Err(RingError::Checksum)));

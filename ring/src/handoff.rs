@@ -5,6 +5,9 @@ use crate::random::mix;
 use crate::ring::{Device, Tables};
 use crate::topology::TIERS;
 
+/// The last pass. The handoffs of the ring's class thus keep their ranks, whether or not a caller skips the others.
+const OTHER_CLASSES: usize = TIERS + 1;
+
 /// Walks the devices once for each tier, widest first, and yields those whose domain is still free.
 ///
 /// The walk of a partition starts at a device drawn from the assignment itself, hence in proportion to
@@ -15,7 +18,7 @@ pub(crate) struct Handoffs<'r> {
     taken: Vec<u64>,
     start: usize,
     step: usize,
-    /// 0 to TIERS-1: the tier whose domains must be free; TIERS: devices of weight 0.
+    /// 0 to TIERS-1: the tier whose domains must be free; TIERS: devices of weight 0; then other classes.
     pass: usize,
     walked: usize,
     /// Free domains of each tier: a pass ends early when none is left.
@@ -63,7 +66,12 @@ impl<'r> Handoffs<'r> {
         let domains = self.tables.domains.of(position);
         let drained = self.tables.devices[position].weight <= 0.0;
         match self.pass {
-            TIERS => drained && !self.is_taken(domains[TIERS - 1]),
+            OTHER_CLASSES => !self.is_taken(domains[TIERS - 1]),
+            TIERS => {
+                drained
+                    && self.tables.classes.admits(&self.tables.devices[position])
+                    && !self.is_taken(domains[TIERS - 1])
+            }
             tier => !drained && !self.is_taken(domains[tier]),
         }
     }
@@ -74,7 +82,7 @@ impl<'r> Iterator for Handoffs<'r> {
 
     fn next(&mut self) -> Option<&'r Device> {
         let count = self.tables.devices.len();
-        while self.pass <= TIERS {
+        while self.pass <= OTHER_CLASSES {
             if self.walked == count || self.free[self.pass.min(TIERS - 1)] == 0 {
                 self.pass += 1;
                 self.walked = 0;

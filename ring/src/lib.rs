@@ -5,6 +5,7 @@
 //! [`Ring`] that is a [`Partition`], and the ring answers with the devices that hold it. Operators change it with a [`RingBuilder`].
 
 mod builder;
+mod class;
 mod error;
 mod file;
 #[doc(hidden)]
@@ -24,6 +25,7 @@ mod topology;
 pub use builder::{
     MAX_DEVICES, MAX_PART_POWER, MAX_REPLICAS, MAX_WEIGHT, NewDevice, Rebalanced, RingBuilder, Standing,
 };
+pub use class::{ANY_CLASS, Classes, check_class};
 pub use error::RingError;
 pub use hash::{KeyHash, PlacementKey, PolicyIndex};
 pub use partition::{Partition, Partitions, Place};

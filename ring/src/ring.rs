@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::handoff::Handoffs;
 use crate::topology::DomainIndex;
-use crate::{Partition, Partitions, Place};
+use crate::{Classes, Partition, Partitions, Place};
 
 /// A device of the ring.
 #[derive(Clone, PartialEq, Debug)]
@@ -56,6 +56,7 @@ pub(crate) struct Tables {
     pub(crate) devices: Vec<Device>,
     pub(crate) domains: DomainIndex,
     pub(crate) assignment: Assignment,
+    pub(crate) classes: Classes,
 }
 
 impl Tables {
@@ -70,9 +71,15 @@ impl Tables {
 
 impl Ring {
     /// A ring of checked parts: `devices` ascend by id, `assignment` names only positions in it.
-    pub(crate) fn new(part_power: u8, epoch: u64, devices: Vec<Device>, assignment: Assignment) -> Ring {
+    pub(crate) fn new(
+        part_power: u8,
+        epoch: u64,
+        devices: Vec<Device>,
+        assignment: Assignment,
+        classes: Classes,
+    ) -> Ring {
         let domains = DomainIndex::new(&devices);
-        Ring { tables: Arc::new(Tables { part_power, epoch, devices, domains, assignment }) }
+        Ring { tables: Arc::new(Tables { part_power, epoch, devices, domains, assignment, classes }) }
     }
 
     /// Bits of the hash that choose the partition.
@@ -108,6 +115,20 @@ impl Ring {
     /// All devices, by ascending id.
     pub fn devices(&self) -> impl Iterator<Item = &Device> {
         self.tables.devices.iter()
+    }
+
+    /// The classes of the ring and its devices.
+    pub fn classes(&self) -> &Classes {
+        &self.tables.classes
+    }
+
+    /// The replicas that are still assigned to devices outside the ring's class.
+    pub fn outside_class(&self) -> usize {
+        if self.classes().limit().is_none() {
+            return 0;
+        }
+        let replicas = self.all_partitions().flat_map(|partition| self.primaries(partition));
+        replicas.filter(|device| !self.classes().admits(device)).count()
     }
 
     /// The devices that hold a partition, in replica order; none when it is one of another power.

@@ -1,6 +1,7 @@
 //! What services need of an object store: small enough that anything can be one.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -43,6 +44,11 @@ pub trait Objects: Send + Sync + 'static {
     /// At most so many names that begin with a prefix and come after another one, in the order of their bytes. None are
     /// left when there are none.
     async fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>>;
+
+    /// A separate place in the same store, under the storage policy with this index. `None` if the store has no policies.
+    fn in_policy(&self, _policy: u16) -> Option<Arc<dyn Objects>> {
+        None
+    }
 
     /// Whether everything that is stored now is on disks of this machine only: it is lost if the machine is.
     fn is_here(&self) -> bool {

@@ -26,6 +26,18 @@ pub struct Placement {
     pub default_policy: PolicyIndex,
 }
 
+impl Placement {
+    /// The account ring, the container ring, then the ring of each policy.
+    pub fn rings(&self) -> impl Iterator<Item = &Ring> {
+        [&self.accounts, &self.containers].into_iter().chain(self.objects.iter().map(|policy| &policy.ring))
+    }
+
+    /// Whether any ring or device has a class.
+    pub fn has_classes(&self) -> bool {
+        self.rings().any(|ring| !ring.classes().is_empty())
+    }
+}
+
 /// Where a storage policy keeps its objects, and how.
 #[derive(Clone)]
 pub struct Policy {
@@ -163,6 +175,13 @@ pub struct Seat {
     pub primary: bool,
 }
 
+/// Which devices count as handoffs.
+#[derive(Clone, Copy, PartialEq)]
+enum Reach {
+    OwnClass,
+    AllClasses,
+}
+
 /// A ring whose devices have been found.
 struct PlacedRing {
     ring: Ring,
@@ -198,9 +217,13 @@ impl PlacedRing {
     }
 
     /// The devices that hold a partition, and then those that stand in for them, in their order.
-    fn seats(&self, partition: Partition) -> impl Iterator<Item = Seat> {
+    fn seats(&self, partition: Partition, reach: Reach) -> impl Iterator<Item = Seat> {
         let primaries = self.ring.primaries(partition).map(|device| (device, true));
-        let handoffs = self.ring.handoffs(partition).map(|device| (device, false));
+        let handoffs = self
+            .ring
+            .handoffs(partition)
+            .filter(move |device| reach == Reach::AllClasses || self.ring.classes().admits(device))
+            .map(|device| (device, false));
         primaries.chain(handoffs).filter_map(|(device, primary)| {
             let replica = self.devices.get(device.id as usize).cloned().flatten()?;
             Some(Seat { replica, region: device.region, zone: device.zone, primary })
@@ -222,6 +245,8 @@ pub struct Map {
     objects: Vec<PlacedPolicy>,
     policies: Arc<Policies>,
     internal_policy: PolicyIndex,
+    bulk_policy: PolicyIndex,
+    separates_classes: bool,
 }
 
 struct PlacedPolicy {
@@ -254,11 +279,19 @@ impl Map {
         let policies = Arc::new(Policies::new(labels, placement.default_policy));
         let strength =
             |index: u16| placement.objects.get(usize::from(index)).map(Policy::equivalent_replicas);
-        let internal_policy = if strength(placement.default_policy.0) < strength(0) {
+        let bulk_policy = if strength(placement.default_policy.0) < strength(0) {
             PolicyIndex(0)
         } else {
             placement.default_policy
         };
+        let metadata_class = placement.containers.classes().limit();
+        let is_beside_metadata = |policy: &Policy| policy.ring.classes().limit() == metadata_class;
+        let separates_classes = !placement.objects.iter().all(is_beside_metadata);
+        let prefers_first = separates_classes
+            && metadata_class.is_some()
+            && placement.objects.first().is_some_and(is_beside_metadata)
+            && strength(0) >= strength(bulk_policy.0);
+        let internal_policy = if prefers_first { PolicyIndex(0) } else { bulk_policy };
         let objects = placement.objects.into_iter().map(|policy| PlacedPolicy::new(policy, nodes));
         Ok(Map {
             key: placement.key,
@@ -268,12 +301,31 @@ impl Map {
             objects: objects.collect::<Result<_, _>>()?,
             policies,
             internal_policy,
+            bulk_policy,
+            separates_classes,
         })
     }
 
-    /// The policy for new containers of the store's own data: the default, unless the first policy is safer.
+    /// The policy for new containers of the store's own data: [`Map::bulk_policy`], unless the first policy is as safe
+    /// and is on the device class of the listings.
     pub fn internal_policy(&self) -> PolicyIndex {
         self.internal_policy
+    }
+
+    /// The policy for new containers of the store's own large data: the default, unless the first policy is safer.
+    pub fn bulk_policy(&self) -> PolicyIndex {
+        self.bulk_policy
+    }
+
+    /// Whether a listing entry must be in its own device's log. In another device's log it fails with that device,
+    /// which must neither cost several replicas nor make one device class depend on another.
+    pub fn listings_need_own_log(&self) -> bool {
+        self.separates_classes || self.containers_share_nodes()
+    }
+
+    /// The device class that a tree's ring is limited to.
+    pub fn class(&self, tree: Tree) -> Result<Option<&str>, NodeError> {
+        Ok(self.ring_of(tree)?.ring.classes().limit())
     }
 
     /// Whether there are fewer nodes than a container has replicas.
@@ -379,15 +431,16 @@ impl Map {
         Ok(replicas)
     }
 
-    /// All devices of a tree's ring, those without weight too.
+    /// All devices of a tree's ring, those without weight and those of other classes too.
     pub fn devices(&self, tree: Tree) -> Result<impl Iterator<Item = &Replica>, NodeError> {
         Ok(self.ring_of(tree)?.devices.iter().flatten())
     }
 
-    /// The devices that stand in for those of a place, in their order.
+    /// The devices of the ring's class that stand in for those of a place, in their order.
     pub fn handoffs(&self, tree: Tree, place: Place) -> Result<Vec<Replica>, NodeError> {
         let placed = self.ring_of(tree)?;
         let found = placed.ring.handoffs(placed.ring.partition_of(place));
+        let found = found.filter(|device| placed.ring.classes().admits(device));
         Ok(found.filter_map(|device| placed.devices.get(device.id as usize).cloned().flatten()).collect())
     }
 
@@ -395,12 +448,21 @@ impl Map {
     /// them the first of each region, [`STAND_INS`] for each replica. Writers look for no others, so readers need
     /// not.
     pub fn near_seats(&self, tree: Tree, place: Place) -> Result<Vec<Seat>, NodeError> {
+        self.seats_within(tree, place, Reach::AllClasses)
+    }
+
+    /// Those of [`Map::near_seats`] that take writes. Other classes can only have data from before the ring got its class.
+    pub fn write_seats(&self, tree: Tree, place: Place) -> Result<Vec<Seat>, NodeError> {
+        self.seats_within(tree, place, Reach::OwnClass)
+    }
+
+    fn seats_within(&self, tree: Tree, place: Place, reach: Reach) -> Result<Vec<Seat>, NodeError> {
         let placed = self.ring_of(tree)?;
         let partition = placed.ring.partition_of(place);
         let most = STAND_INS * self.replicas(tree, partition)?.len();
         let (mut seats, mut full) = (Vec::new(), 0);
         let mut taken: HashMap<u32, usize> = HashMap::new();
-        for seat in placed.seats(partition) {
+        for seat in placed.seats(partition, reach) {
             let count = taken.entry(seat.region).or_default();
             if !seat.primary {
                 *count += 1;

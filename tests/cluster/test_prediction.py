@@ -10,6 +10,7 @@ from conftest import SEED
 from framework import wait_until
 from framework.prediction import (
     CLAIMS,
+    CLASSES,
     DISKS_DOWN,
     DISKS_LOST,
     ERASURE,
@@ -55,7 +56,7 @@ def cut_off_third_node_during_writes(trial, machines):
         trial.ledger.write(trial.cluster[0])
 
 
-@both_layouts
+@pytest.mark.parametrize("layout", [REPLICAS, ERASURE, CLASSES], ids=["replicas", "erasure", "classes"])
 def test_the_verdict_holds_at_random_moments(trial, machines):
     draw = random.Random(f"{SEED} {trial.layout.option}")
     # A repair then takes some seconds, so that questions arrive before, during and after it.

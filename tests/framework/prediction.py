@@ -51,10 +51,13 @@ class Layout:
 
     option: str
     tolerance: dict[Claim, int]
+    #: The metadata is on each node's first disk, and the objects are on its second.
+    has_classes: bool = False
 
 
 REPLICAS = Layout("--replicas=3", {NODES_DOWN: 1, DISKS_DOWN: 1, NODES_LOST: 2, DISKS_LOST: 2})
 ERASURE = Layout("--erasure=4+2", {NODES_DOWN: 1, DISKS_DOWN: 2, NODES_LOST: 1, DISKS_LOST: 2})
+CLASSES = Layout(REPLICAS.option, REPLICAS.tolerance, has_classes=True)
 
 
 @dataclass(frozen=True)
@@ -81,8 +84,10 @@ class Disk:
     def wait_until(self, *, failed: bool) -> None:
         def has_failed() -> Any:
             status = self.node.status()
-            if "members" in status:
-                [status] = [it for it in status["members"] if it["name"] == self.node.name]
+            if "members" not in status:
+                # That status looks at the folder itself, before the node has noticed anything.
+                return f'kodiak_device_failed{{device="{self.name}"}} 1' in self.node.health("/metrics").text
+            [status] = [it for it in status["members"] if it["name"] == self.node.name]
             return next(it["failed"] for it in status["devices"] if it["name"] == self.name)
 
         wait_until(f"{self.node.name}/{self.name} has failed={failed}", has_failed, accept=lambda it: it == failed)
@@ -134,11 +139,20 @@ class Trial:
 
         for number in range(1, 4):
             mounts = {name: mount(f"n{number}-{name}", 512) for name in ("d1", "d2")}
-            node = self.cluster.add("--device", *(folder / "device" for folder in mounts.values())).up()
+            node = self.cluster.add("--device", *(folder / "device" for folder in mounts.values()))
+            # The loopback address of a node in a network namespace is out of reach.
+            node.configure("metrics", listen=node.listen).up()
             self.disks += [Disk(node, name, folder) for name, folder in mounts.items()]
 
         self.cluster.wait_until_settled()
         self.ledger = Ledger(self.cluster[0], seed)
+        if layout.has_classes:
+            self.separate_classes()
+
+    def separate_classes(self) -> None:
+        devices = [f"{it.node.name}/{it.name}={'ssd' if it.name == 'd1' else 'hdd'}" for it in self.disks]
+        self.cluster[0].cli("cluster", "class", "set", "--metadata=ssd", "--policy=Policy-0=hdd", "--device", *devices)
+        self.cluster.wait_until_settled()
 
     def disks_of(self, *nodes: Node) -> list[Disk]:
         return [disk for disk in self.disks if disk.node in nodes]
@@ -214,7 +228,7 @@ class Trial:
             destroy(self.disks_of(*nodes) if claim.unit == "nodes" else disks)
             # It exits with an error if objects are lost. The ledger then names them.
             behind.cli("cluster", "watch", "--timeout", 100, check=False)
-            self.assert_readable(verdict)
+            self.assert_nothing_lost(verdict)
         self.tested[claim] += 1
 
     def check_may_stop(self, node: Node) -> bool:
@@ -238,6 +252,13 @@ class Trial:
     def assert_readable(self, verdict: str) -> None:
         failures = self.ledger.unreadable(self._running_node())
         assert not failures, f"{verdict}, but these reads failed: {failures}"
+
+    def assert_nothing_lost(self, verdict: str) -> None:
+        """Giving up most replicas of a listing by force is reported as a possible loss, until the operator checks."""
+        self.assert_readable(verdict)
+        node = self._running_node()
+        if any(finding["code"] == "unlisted-loss" for finding in self.status(node)["findings"]):
+            node.cli("check", "--accept-loss")
 
     def _running_node(self) -> Node:
         return next(node for node in self.cluster if node.is_running)

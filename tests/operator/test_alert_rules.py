@@ -12,12 +12,14 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 RULES = CHECKOUT / "packaging/prometheus/alerts.yml"
 RULE_TESTS = RULES.with_name("alerts_test.yml")
 DASHBOARD = CHECKOUT / "packaging/grafana/kodiak.json"
-#: A node exports these only after a fault or a background job. The value is the file that records them.
+#: A node exports these only after a fault or a background job, or with classes. The value is the recording file.
 LATE_METRICS = {
     "kodiak_apply_pending": "node/src/bootstrap/apply.rs",
     "kodiak_checkpoint_failing": "node/src/checkpoint/scheduler.rs",
     "kodiak_checkpoint_interval_seconds": "node/src/checkpoint/scheduler.rs",
     "kodiak_checkpoint_time_seconds": "node/src/checkpoint/scheduler.rs",
+    "kodiak_class_available_bytes": "node/src/health/monitor.rs",
+    "kodiak_class_size_bytes": "node/src/health/monitor.rs",
     "kodiak_compute_servers_awaiting_recovery": "compute/src/manager/recovery.rs",
     "kodiak_peer_clock_refused_total": "storage-api/src/remote/party.rs",
     "kodiak_audit_damaged_total": "storage-node/src/repair/audit.rs",

@@ -2,6 +2,9 @@
 
 use std::net::SocketAddr;
 
+use kodiak_ring::NewDevice;
+
+use super::classes::{introduce, split_class};
 use super::protection::keep_fragments;
 use super::rings::{held, keep_replicas, keep_whole, settle_rings};
 use super::{Admission, Change, ChangeError, Moment};
@@ -139,6 +142,7 @@ pub(super) fn present(
     devices: &[MemberDevice],
     moment: Moment<'_>,
 ) -> Result<bool, ChangeError> {
+    let devices = &take_classes(map, name, devices)?;
     let has_other_voters = map.active().any(|member| member.name != name);
     let member = find_mut(map, name)?;
     if devices.is_empty() && member.devices.is_empty() && has_other_voters {
@@ -175,6 +179,27 @@ pub(super) fn present(
         settle_rings(map, moment)?;
     }
     Ok(true)
+}
+
+/// Records the classes that new devices have behind their names, and returns the devices with their plain names.
+fn take_classes(
+    map: &mut ClusterMap,
+    node: &str,
+    devices: &[MemberDevice],
+) -> Result<Vec<MemberDevice>, ChangeError> {
+    let member = find_mut(map, node)?.clone();
+    let mut plain = Vec::new();
+    for device in devices {
+        let (name, class) = split_class(&device.name);
+        let is_new = member.devices.iter().all(|known| known.name != name);
+        // Only an operator's change gives a map its first class.
+        if let Some(class) = class.filter(|_| is_new && map.has_classes()) {
+            let new = NewDevice::new(member.region, member.zone, node, name);
+            introduce(map, &new, class).map_err(|error| ChangeError::Name(error.to_string()))?;
+        }
+        plain.push(MemberDevice { name: name.to_owned(), ..device.clone() });
+    }
+    Ok(plain)
 }
 
 /// Also takes away the vote of a member that has lost its last device, or that an older release has made active.

@@ -3,7 +3,8 @@
 use kodiak_ring::RingBuilder;
 use kodiak_storage_api::{Protection, check_policy_name};
 
-use super::protection::{devices_per_node, raise_metadata};
+use super::classes::require_devices;
+use super::protection::raise_metadata;
 use super::rings::{Wanted, refuses, settle_ring};
 use super::{ChangeError, Moment, NewPolicy, PolicyUpdate, Standings};
 use crate::{ClusterMap, Member, Mode, Policy, RingFile};
@@ -15,6 +16,7 @@ pub(super) const MAX_REPLICAS: u16 = 16;
 
 /// Adds a policy with its own ring. If it needs more metadata replicas, later changes add them.
 pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(), ChangeError> {
+    let (new, class) = new.split_class();
     check_new_name(map, &new.name)?;
     if map.policies.len() >= MAX_POLICIES {
         return Err(ChangeError::TooMany { what: "policies".into(), max: MAX_POLICIES });
@@ -27,7 +29,7 @@ pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(),
         Protection::Replicated => return Err(ChangeError::Replicas { max: MAX_REPLICAS }),
         Protection::Erasure(code) => code.fragments() as u16,
     };
-    let devices: usize = devices_per_node(map).iter().sum();
+    let devices = map.active().flat_map(|member| &member.devices).filter(|device| device.weight > 0).count();
     if let Protection::Erasure(code) = new.protection
         && devices < code.fragments()
     {
@@ -42,6 +44,11 @@ pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(),
     let (power, hours) = (new.part_power.unwrap_or(first.part_power()), first.min_part_hours());
     let seed = first.seed().wrapping_add(map.policies.len() as u64);
     let mut ring = RingBuilder::new(power, 1.0, hours, seed).map_err(refuses)?;
+    if class.is_some() || map.has_classes() {
+        ring.add_devices_of(first).map_err(refuses)?;
+        ring.limit_to_class(class.as_deref()).map_err(refuses)?;
+        require_devices(&new.name, &ring, ring.usable_devices().count(), replicas.into())?;
+    }
     let mut policy = Policy {
         name: new.name.clone(),
         protection: new.protection,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kodiak_storage_api::{ErasureCode, Protection, Tolerance};
 
 use super::ChangeError;
+use super::classes::{devices_per_node, require_devices};
 use super::rings::refuses;
 use crate::ClusterMap;
 
@@ -25,12 +26,6 @@ pub(super) fn raise_metadata(map: &mut ClusterMap) {
     }
 }
 
-/// The number of devices with a weight, for each node that has any.
-pub(super) fn devices_per_node(map: &ClusterMap) -> Vec<usize> {
-    let counts = map.active().map(|member| member.devices.iter().filter(|device| device.weight > 0).count());
-    counts.filter(|count| *count > 0).collect()
-}
-
 /// The node failures that a code survives when its fragments are spread as evenly as the devices allow.
 fn node_tolerance(code: ErasureCode, devices: &[usize]) -> usize {
     let mut spread = vec![0; devices.len()];
@@ -42,12 +37,12 @@ fn node_tolerance(code: ErasureCode, devices: &[usize]) -> usize {
 
 /// Refuses members with which a code would lack devices, or survive fewer node failures than with those in its ring.
 pub(super) fn keep_fragments(map: &ClusterMap) -> Result<(), ChangeError> {
-    let after = devices_per_node(map);
     for policy in &map.policies {
         let Protection::Erasure(code) = policy.protection else { continue };
-        let ring = policy.ring.ring().map_err(|error| refuses(&policy.name, &error))?;
+        let ring = policy.ring.builder().map_err(|error| refuses(&policy.name, &error))?;
+        let after = devices_per_node(&map.members, &ring);
         let mut before = BTreeMap::new();
-        for device in ring.devices().filter(|device| device.weight > 0.0) {
+        for device in ring.usable_devices() {
             *before.entry(&device.node).or_insert(0) += 1;
         }
         if node_tolerance(code, &after) < node_tolerance(code, &Vec::from_iter(before.into_values())) {
@@ -60,7 +55,8 @@ pub(super) fn keep_fragments(map: &ClusterMap) -> Result<(), ChangeError> {
             });
         }
         let left = after.iter().sum();
-        if left < ring.replicas() {
+        require_devices(&policy.name, &ring, left, ring.replicas() as usize)?;
+        if left < ring.replicas() as usize {
             return Err(ChangeError::TooFewDevices { left, replicas: ring.replicas() as u16 });
         }
     }

@@ -4,6 +4,7 @@ use kodiak_storage_api::Protection;
 use serde::{Deserialize, Serialize};
 
 use super::ChangeError;
+use super::classes::check_raised_counts;
 use super::policies::MAX_REPLICAS;
 use super::protection::{metadata_replicas, raise_metadata};
 use super::rings::refuses;
@@ -50,6 +51,7 @@ impl ReplicaCount {
             directories?;
         }
         raise_metadata(&mut next);
+        check_raised_counts(map, &next)?;
         if next == *map {
             return Ok(None);
         }

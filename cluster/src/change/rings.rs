@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kodiak_ring::{Device, NewDevice, RingBuilder, RingError, Standing};
 use kodiak_storage_api::Protection;
 
+use super::classes::{devices_per_node, require_devices};
 use super::protection::keep_fragments;
 use super::{ChangeError, Moment, Standings};
 use crate::{ClusterMap, Member, Policy, RingFile};
@@ -20,9 +21,10 @@ pub(super) const MAX_PARTITIONS_EACH: f64 = 16_384.0;
 /// Refuses what leaves a ring fewer devices than it has replicas now, or weakens an erasure code.
 pub(super) fn keep_replicas(map: &ClusterMap) -> Result<(), ChangeError> {
     keep_fragments(map)?;
-    let left = map.members.iter().flat_map(|m| &m.devices).filter(|device| device.weight > 0).count();
     for (name, file, _) in map.rings() {
         let ring = file.builder().map_err(|error| refuses(&name, &error))?;
+        let left = devices_per_node(&map.members, &ring).iter().sum();
+        require_devices(&name, &ring, left, ring.replicas().ceil() as usize)?;
         if (left as f64) < ring.replicas() {
             return Err(ChangeError::TooFewDevices { left, replicas: ring.replicas().ceil() as u16 });
         }
@@ -170,7 +172,7 @@ pub(super) fn increase_part_power(map: &mut ClusterMap, power: u8) -> Result<boo
         if ring.part_power() >= power {
             return Ok(file.clone());
         }
-        let devices = ring.devices().filter(|(device, leaves)| device.weight > 0.0 && !leaves).count();
+        let devices = ring.usable_devices().count();
         let each = ring.replicas() * f64::from(power).exp2() / devices.max(1) as f64;
         if each > MAX_PARTITIONS_EACH {
             return Err(ChangeError::TooManyPartitions { ring: name.to_owned(), power, each: each as u64 });
@@ -221,8 +223,7 @@ impl Wanted {
     /// Gives each replica a machine of its own whatever the machines weigh, if there are enough: two of three replicas are
     /// a majority, and a write that they have acknowledged would be lost with that one machine.
     fn spread(self, ring: &mut RingBuilder) -> Result<(), RingError> {
-        let weighted = ring.devices().filter(|(device, leaves)| device.weight > 0.0 && !leaves);
-        let nodes = weighted.map(|(device, _)| &device.node).collect::<BTreeSet<_>>().len();
+        let nodes = ring.usable_devices().map(|device| &device.node).collect::<BTreeSet<_>>().len();
         // From three nodes on, an even spread leaves a majority when one fails.
         let crowded = if nodes >= 3 { FRAGMENTS_APART } else { 0.0 };
         let overload =
@@ -232,8 +233,7 @@ impl Wanted {
 
     /// As many as there are devices for.
     fn of_devices(self, members: &[Member], ring: &RingBuilder) -> f64 {
-        let holding =
-            members.iter().flat_map(|member| &member.devices).filter(|device| device.weight > 0).count();
+        let holding: usize = devices_per_node(members, ring).iter().sum();
         let most = if self.all { ring.replicas().max(holding as f64) } else { holding as f64 };
         f64::from(self.replicas).min(most).max(1.0)
     }
@@ -245,8 +245,8 @@ impl Wanted {
         if self.all || !self.expects_nodes || !is_in_use(ring) {
             return possible;
         }
-        let nodes = members.iter().filter(|member| member.devices.iter().any(|device| device.weight > 0));
-        possible.min(ring.replicas().max(nodes.count() as f64))
+        let nodes = devices_per_node(members, ring).len();
+        possible.min(ring.replicas().max(nodes as f64))
     }
 }
 

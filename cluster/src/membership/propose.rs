@@ -45,6 +45,7 @@ impl Membership {
     /// When the change is not possible, or too few members answer.
     pub async fn change(self: &Arc<Self>, change: &Change) -> Result<Arc<ClusterMap>, Refusal> {
         let map = self.map();
+        let change = &self.with_classes(&map, change);
         if !map.voters().any(|member| member.name == self.name) {
             return self.delegate(&map, change).await;
         }
@@ -63,7 +64,7 @@ impl Membership {
     }
 
     /// Proposes the map that `next` derives from the newest one, until that is decided or `next` returns `None`.
-    async fn propose<F>(
+    pub(super) async fn propose<F>(
         self: &Arc<Self>,
         next: impl Fn(Arc<ClusterMap>) -> F,
     ) -> Result<Arc<ClusterMap>, Refusal>
@@ -303,6 +304,6 @@ impl Membership {
 }
 
 /// Seconds since 1970.
-fn seconds() -> u64 {
+pub(super) fn seconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }

@@ -53,6 +53,7 @@ struct Machine {
     lags: Arc<RwLock<HashSet<String>>>,
     /// Whether it takes up the newest map right after each look at its devices.
     catches_up: bool,
+    version: &'static str,
     reached: Arc<AtomicU64>,
 }
 
@@ -62,7 +63,7 @@ impl Report for Machine {
     }
 
     fn version(&self) -> String {
-        "1".into()
+        self.version.into()
     }
 
     fn placed(&self) -> Epoch {
@@ -118,7 +119,7 @@ impl Cluster {
 
     fn machine(&self, name: &str) -> Machine {
         let (lacks, lags, reached) = (self.lacks.clone(), self.lags.clone(), self.reached.clone());
-        Machine { name: name.to_owned(), lacks, lags, catches_up: false, reached }
+        Machine { name: name.to_owned(), lacks, lags, catches_up: false, version: "1", reached }
     }
 
     /// A process that has just started: what it knows is what its file says.
@@ -435,4 +436,27 @@ fn what_devices_lack_is_not_told_of_a_map_that_came_later() {
     cluster.lags.write().insert("n1".into());
     let report = Box::new(Machine { catches_up: true, ..cluster.machine("n1") });
     assert_eq!(Membership::new(Parts { report, ..cluster.parts("n1") }).status().placed, Epoch(0));
+}
+
+#[tokio::test]
+async fn classes_wait_until_every_member_runs_a_release_that_reads_them() {
+    let cluster = Cluster::new(4, 1);
+    let first = cluster.start("n1");
+    let report = Box::new(Machine { version: "0.3.0", ..cluster.machine("n2") });
+    cluster
+        .network
+        .members
+        .write()
+        .insert("n2".into(), Membership::new(Parts { report, ..cluster.parts("n2") }));
+    cluster.network.cut.write().insert("n4".into());
+    let mut change = crate::change::ClassChange::default();
+    change.devices.insert("n1".into(), [("d1".into(), Some("ssd".into()))].into());
+
+    let refusal = first.set_classes(&change).await.unwrap_err().to_string();
+    assert!(refusal.ends_with("or remove them: n2, n4"), "{refusal}");
+    assert!(!first.map().has_classes());
+
+    cluster.start("n2");
+    cluster.network.cut.write().clear();
+    assert!(first.set_classes(&change).await.unwrap().has_classes());
 }

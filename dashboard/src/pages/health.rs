@@ -27,6 +27,7 @@ const LABELS: &[(&str, Text)] = &[
     ("Health", t("Health")),
     ("Up", t("Up")),
     ("Policy", t("Policy")),
+    ("Class", t("Device class")),
     ("May fail", t("May fail")),
     ("Space", t("Space")),
     ("Repair", t("Repair")),

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use kodiak_cluster::disk::Slot;
 use kodiak_cluster::message::NodeStatus;
 use kodiak_cluster::{Change, ChangeError, ClusterMap, Home, Member, Refusal};
+use kodiak_node::classes::{self, proposed};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::health::UnlistedLoss;
@@ -16,7 +17,7 @@ use kodiak_node::layout::disks;
 use kodiak_node::local::{self, Request};
 use kodiak_node::object_plane::devices::{self, DeviceChange, configuration};
 use kodiak_node::object_plane::last_copy::{Departure, FORCE};
-use kodiak_node::object_plane::{ring_files, standalone};
+use kodiak_node::object_plane::{placement, ring_files, standalone};
 use kodiak_node::operator::Operator;
 use kodiak_node::output::{complain, say};
 use kodiak_node::progress::Progress;
@@ -78,6 +79,9 @@ pub struct Add {
     name: String,
     /// Path to an empty directory.
     path: PathBuf,
+    /// Device class. Default: ssd or hdd, as the kernel reports.
+    #[arg(long)]
+    class: Option<String>,
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -202,6 +206,7 @@ fn add(arguments: Add) -> Result<()> {
         "node",
         &device.name,
     ))?;
+    choose_class(&settings, &slot, arguments.class.as_deref())?;
     if !device.path.exists() && !device.path.starts_with(std::path::absolute(&folder)?) {
         complain(format_args!(
             "Warning: creating {}, which does not exist. Is its disk mounted?",
@@ -230,6 +235,44 @@ fn add(arguments: Add) -> Result<()> {
     }
     say!("Added {}. Restart the node to use it: kodiak down, kodiak up.", slot.device);
     Ok(())
+}
+
+fn assigned_class(settings: &Settings, device: &str) -> Result<Option<String>> {
+    let placement = placement::placement(settings)?;
+    Ok(classes::assigned(&placement)
+        .get(&(settings.cluster.node.as_str(), device))
+        .map(|it| (*it).to_owned()))
+}
+
+/// Records the class with which a new device enters the rings.
+fn choose_class(settings: &Settings, new: &Slot, given: Option<&str>) -> Result<()> {
+    let name = &new.device;
+    given.map(kodiak_ring::check_class).transpose()?;
+    // Fails if another device has this name.
+    configuration::contains(settings, new)?;
+    if let Some(own) = assigned_class(settings, name)? {
+        ensure!(
+            given.is_none_or(|class| class == own),
+            "device {name} has the class {own}. Change it with `kodiak cluster class set`"
+        );
+        return Ok(());
+    }
+
+    if placement::placement(settings)?.has_classes() {
+        let unknown = || {
+            format!(
+                "the kernel does not report the kind of {}. Give its class with --class",
+                new.path.display()
+            )
+        };
+        let class = given.or_else(|| proposed::by_kernel(&new.path)).with_context(unknown)?;
+        say!("Device {name} gets the class {class}.");
+    } else if let Some(class) = given {
+        say!(
+            "This store uses no classes yet. Device {name} gets the class {class} with `kodiak cluster class set`."
+        );
+    }
+    proposed::record(&settings.cluster.placement_key, name, given)
 }
 
 /// Writes the configuration before the rings, because a node does not start if a ring names an unknown device.
@@ -290,7 +333,8 @@ fn replace(Replace { device: Named { name, data }, path, force }: Replace) -> Re
             let new = names
                 .find(|new| status.devices.iter().all(|it| it.name != *new))
                 .context("no device name is free")?;
-            add(Add { name: new, path: device.path, data: Some(folder.clone()) })?;
+            let class = assigned_class(&settings, &name)?;
+            add(Add { name: new, path: device.path, class, data: Some(folder.clone()) })?;
             if settings.cluster.folder.is_some() {
                 wait_for_cluster(&folder)?;
             }

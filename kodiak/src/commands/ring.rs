@@ -372,7 +372,7 @@ fn show(args: &Show) -> Result<()> {
             json!({
                 "id": device.id, "region": device.region, "zone": device.zone, "node": device.node,
                 "device": device.name, "weight": device.weight, "partitions": load.partitions,
-                "balance": load.balance, "leaves": leaves,
+                "balance": load.balance, "leaves": leaves, "class": builder.classes().of(device),
             })
         })
         .collect();
@@ -380,7 +380,7 @@ fn show(args: &Show) -> Result<()> {
         "file": args.file, "epoch": builder.epoch(), "partitions": builder.partitions(),
         "replicas": builder.replicas(), "overload": builder.overload() * 100.0,
         "min_part_hours": builder.min_part_hours(), "seed": builder.seed(), "balance": builder.balance(),
-        "dispersion": builder.dispersion().percent(), "devices": devices,
+        "dispersion": builder.dispersion().percent(), "devices": devices, "class": builder.classes().limit(),
     });
     print(args.json, &value, || table(&builder, &args.file));
     Ok(())
@@ -421,7 +421,11 @@ fn table(builder: &RingBuilder, file: &Path) -> String {
             balance,
             if leaves { " removing" } else { "" }
         ));
+        text.extend(builder.classes().of(device).map(|class| format!(" {class}")));
     }
+    text.extend(
+        builder.classes().limit().map(|class| format!("\nonly devices of class {class} get partitions")),
+    );
     text
 }
 

@@ -220,7 +220,7 @@ fn create_and_serve(
 ) -> Result<()> {
     if let Some(notes) = first_start::create(&folder, shape)? {
         let settings = Settings::load(&folder.join(data::CONFIG))?;
-        let devices = layout::count(shape.storage.device_count(), "device");
+        let devices = layout::count(settings.storage.devices.len(), "device");
         tell!("Created a store in {} with {devices}. {notes}", folder.display());
         tell!("{}", layout::of_new_store(&settings)?);
         if shape.storage.protection().1 > 1 {

@@ -91,6 +91,7 @@ impl Origin {
             forwarding,
             storage,
             index,
+            volume_storage_policy: site.volume_storage_policy,
             ..self.settings.clone()
         };
         new.cluster.ovn_failover = self.settings.cluster.ovn_failover && new.cluster.folder.is_some();
@@ -117,6 +118,9 @@ impl Origin {
             if volume.backends.is_empty() {
                 add_backend(&mut new, "store".into());
             }
+        }
+        for backend in new.volume_storage_policy.clone().into_keys() {
+            add_backend(&mut new, backend);
         }
         new.check().context("the kit's configuration does not fit this store")?;
         Ok(new)

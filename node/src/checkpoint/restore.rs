@@ -209,6 +209,10 @@ impl Restore<'_> {
         (series, head): (&Series, &Head),
     ) -> Result<()> {
         let chunks = control::open_chunks(settings, store, snapshot.0.db.clone()).await?;
+        // The old cloud's policies mean nothing in this store.
+        chunks
+            .redirect_policies(crate::control_plane::volume::backend_policies(settings)?.into_values().min())
+            .await?;
         let (total, mut cursor, mut done) = (head.bytes >> 20, -1, 0);
         let progress = Progress::new("Restoring MiB", total);
         while let Some(page) = snapshot.page(&mut cursor).await? {
@@ -239,7 +243,8 @@ impl Restore<'_> {
         }
         progress.finish();
         // The old cloud may have deleted some of them since the checkpoint.
-        for row in snapshot.0.query("SELECT id FROM manifests WHERE store <> ''", values![]).await? {
+        let external = "SELECT id FROM manifests WHERE store <> '' AND store NOT LIKE 'policy:%'";
+        for row in snapshot.0.query(external, values![]).await? {
             let id: String = row.get("id")?;
             match chunks.is_whole(&id).await {
                 Ok(true) => {}

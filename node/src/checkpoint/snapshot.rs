@@ -119,7 +119,7 @@ impl Snapshot {
         // The manifests that share a chunk have the same key, so one of them tells.
         let sql = "SELECT *, (SELECT manifest FROM manifest_chunks WHERE chunk = chunks.id LIMIT 1) IN
                        (SELECT manifest FROM volume_backups WHERE seal IS NOT NULL AND manifest IS NOT NULL) AS is_encrypted
-                   FROM chunks WHERE id > $1 AND store = '' ORDER BY id LIMIT 1000";
+                   FROM chunks WHERE id > $1 AND (store = '' OR store LIKE 'policy:%') ORDER BY id LIMIT 1000";
         let mut page = Vec::new();
         for row in self.0.query(sql, values![*cursor]).await? {
             *cursor = row.get("id")?;
@@ -186,7 +186,7 @@ impl Snapshot {
         logged: &HashSet<String>,
     ) -> Result<u64> {
         let mut stale = 0;
-        let disks = "SELECT disk, manifest, editor FROM volume_objects JOIN manifests ON id = manifest
+        let disks = "SELECT disk, manifest, editor, store FROM volume_objects JOIN manifests ON id = manifest
                      WHERE disk > $1 AND editor IS NOT NULL ORDER BY disk LIMIT 1";
         let (insert, mut disk) = ("INSERT INTO checkpoint_journal VALUES ($1, $2, $3, $4)", String::new());
         while let Some(row) = self.0.query(disks, values![disk]).await?.pop() {
@@ -196,7 +196,7 @@ impl Snapshot {
             }
             let (manifest, editor): (String, String) = (row.get("manifest")?, row.get("editor")?);
             let volume = disk.rsplit_once("/volume-").unwrap_or_default().1;
-            let writes = match chunks.export_journal(&editor).await {
+            let writes = match chunks.in_store(&row.get::<String>("store")?).export_journal(&editor).await {
                 Ok(Some(writes)) => writes,
                 Ok(None) if !logged.contains(&manifest) => continue,
                 Err(error) if !error.is_corrupt() => {

@@ -168,6 +168,7 @@ pub fn settings(
         image_catalogue: None,
         volume: None,
         volume_defaults: Default::default(),
+        volume_storage_policy: Default::default(),
         network: None,
         compute: None,
         host: Default::default(),

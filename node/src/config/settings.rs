@@ -114,6 +114,9 @@ pub struct Settings {
     /// Whether new volumes and root disks go to the object store.
     #[serde(default, skip_serializing_if = "VolumeDefaults::is_default")]
     pub volume_defaults: VolumeDefaults,
+    /// The storage policy for the new volumes of each `object` backend.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volume_storage_policy: BTreeMap<String, String>,
     /// Neutron, which is served if this section is there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<kodiak_network::Settings>,

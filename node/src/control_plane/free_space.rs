@@ -1,12 +1,13 @@
 //! Measures how much more volume data the object store can take, and how well it protects that data.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
 use kodiak_proxy::store::{Store, StoreError};
+use kodiak_service::chunks::Chunks;
 use kodiak_storage_api::{DeviceIndex, ErasureCode, Map, PolicyIndex, StorageNode, Tree};
 use kodiak_volume::{StoreRank, Survives, Volumes};
 use tokio::sync::watch;
@@ -30,6 +31,9 @@ pub struct Gauge {
     pub node: String,
     pub store: Arc<Store>,
     pub sources: Arc<Sources>,
+    pub chunks: Chunks,
+    /// The policies of `[volume_storage_policy]`.
+    pub policies: Vec<u16>,
 }
 
 impl Gauge {
@@ -58,13 +62,17 @@ impl Gauge {
         let container = self.store.container(ACCOUNT, CHUNKS).await;
         let reports = self.reports().await;
         let map = self.store.current_map();
-        let policy = container.as_ref().map_or(map.internal_policy(), |info| info.directory.policy);
+        let policy = container.as_ref().map_or(map.bulk_policy(), |info| info.directory.policy);
         let is_readable = matches!(container, Ok(_) | Err(StoreError::NoAccount | StoreError::NoContainer));
 
         let settings = self.sources.health.settings().clone();
         let is_database_safe = settings.database.url.is_some() || volumes.has_database_replica();
         // A standalone node's PostgreSQL is often on one of its own disks.
         let is_database_unknown = settings.database.url.is_some() && settings.cluster.folder.is_none();
+        // Existing volumes stay in their policy when the settings change.
+        let mut others = BTreeSet::from_iter(self.chunks.policies_in_use().await?);
+        others.extend(&self.policies);
+        let service = volumes.clone();
         let measuring = tokio::task::spawn_blocking(move || {
             let survives = |counted| survival::of_policy(&map, policy, &reports, counted);
             let rank = match settings.volume_defaults.placement {
@@ -78,7 +86,12 @@ impl Gauge {
                 VolumePlacement::Auto if settings.cluster.folder.is_some() => StoreRank::Equal,
                 VolumePlacement::Auto | VolumePlacement::Local => StoreRank::Last,
             };
-            anyhow::Ok((usable_bytes(&map, policy, &reports)?, survives(Devices::Complete)?, rank))
+            let mut worst = survives(Devices::Complete)?;
+            for other in others.into_iter().map(PolicyIndex) {
+                service.set_policy_free_space(other.0, usable_bytes(&map, other, &reports)?);
+                worst = worst.min(survival::of_policy(&map, other, &reports, Devices::Complete)?);
+            }
+            anyhow::Ok((usable_bytes(&map, policy, &reports)?, worst, rank))
         });
         let (free_bytes, survives, rank) = measuring.await??;
 

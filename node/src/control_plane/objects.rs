@@ -12,13 +12,17 @@ use kodiak_service::{Error, Result};
 use kodiak_storage_api::{Entry, ListQuery, Mode, ObjectPath, PolicyIndex};
 use tokio::sync::OnceCell;
 
+use super::control::CHUNKS;
+
 /// No user's: clients reach no account that begins with a dot.
 pub const ACCOUNT: &str = ".kodiak";
 
 /// A container with what services keep.
 pub struct Inside {
     store: Arc<Store>,
-    container: &'static str,
+    container: String,
+    /// The policy that the container must be created with.
+    chosen: Option<PolicyIndex>,
     /// That of the container, which the first use makes: a cluster may not answer yet while this machine starts.
     policy: OnceCell<PolicyIndex>,
 }
@@ -26,13 +30,15 @@ pub struct Inside {
 impl Inside {
     /// That of a store.
     pub fn new(store: Arc<Store>, container: &'static str) -> Inside {
-        Inside { store, container, policy: OnceCell::new() }
+        Inside { store, container: container.to_owned(), chosen: None, policy: OnceCell::new() }
     }
 
     async fn policy(&self) -> Result<PolicyIndex> {
         let made = self.policy.get_or_try_init(async || {
-            let policy = self.store.current_map().internal_policy();
-            let made = self.store.create_container(ACCOUNT, self.container, policy, Vec::new()).await;
+            let map = self.store.current_map();
+            let default = if self.container == CHUNKS { map.bulk_policy() } else { map.internal_policy() };
+            let policy = self.chosen.unwrap_or(default);
+            let made = self.store.create_container(ACCOUNT, &self.container, policy, Vec::new()).await;
             made.map(|(info, _)| info.directory.policy).map_err(failed)
         });
         made.await.copied()
@@ -40,7 +46,7 @@ impl Inside {
 
     /// Whether the container exists. Every other method creates it.
     pub async fn exists(&self) -> Result<bool> {
-        match self.store.container(ACCOUNT, self.container).await {
+        match self.store.container(ACCOUNT, &self.container).await {
             Ok(info) => {
                 // Reads then need no write, which a full store would refuse.
                 let _ = self.policy.set(info.directory.policy);
@@ -93,7 +99,7 @@ impl Inside {
     }
 
     fn path(&self, name: &str) -> ObjectPath {
-        ObjectPath::new(ACCOUNT, self.container, name)
+        ObjectPath::new(ACCOUNT, &self.container, name)
     }
 }
 
@@ -157,12 +163,21 @@ impl Objects for Inside {
             ..ListQuery::default()
         };
         self.policy().await?;
-        let page = self.store.list_objects(ACCOUNT, self.container, query).await.map_err(failed)?;
+        let page = self.store.list_objects(ACCOUNT, &self.container, query).await.map_err(failed)?;
         let name = |entry| match entry {
             Entry::Row(row) => Some(row.name),
             Entry::Prefix(_) => None,
         };
         Ok(page.entries.into_iter().filter_map(name).collect())
+    }
+
+    fn in_policy(&self, policy: u16) -> Option<Arc<dyn Objects>> {
+        Some(Arc::new(Inside {
+            store: self.store.clone(),
+            container: format!("{}-{policy}", self.container),
+            chosen: Some(PolicyIndex(policy)),
+            policy: OnceCell::new(),
+        }))
     }
 
     /// As the newest map says: no longer once a cloud has grown.

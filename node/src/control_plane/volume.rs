@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::sync::Arc;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kodiak_service::serve;
 use kodiak_volume::{BackendSettings, Dependencies, Deployment, Glance, Role, Volumes};
 
@@ -15,6 +15,7 @@ use crate::control_plane::descriptor::{Descriptor, Entry, NewService};
 use crate::control_plane::free_space::Gauge;
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{compute, image};
+use crate::object_plane::placement::placement;
 use crate::object_plane::users::admin_account;
 use crate::operator;
 
@@ -100,6 +101,33 @@ pub fn cluster_wide(own: &kodiak_volume::Settings) -> kodiak_volume::Settings {
     kodiak_volume::Settings { host, exports, backends, iscsi: None, ..own.clone() }
 }
 
+/// Checks `[volume_storage_policy]`, and returns the index of each backend's storage policy.
+pub fn backend_policies(settings: &Settings) -> Result<BTreeMap<String, u16>> {
+    let mut policies = BTreeMap::new();
+    let Some(volume) = settings.volume.as_ref().filter(|_| !settings.volume_storage_policy.is_empty()) else {
+        return Ok(policies);
+    };
+    let placement = placement(settings)?;
+    // A map with classes keeps out the releases that would miss the journals of these volumes.
+    ensure!(
+        settings.cluster.folder.is_none() || placement.has_classes(),
+        "in a cluster, [volume_storage_policy] needs device classes. Run `kodiak cluster class set` first"
+    );
+
+    for (backend, name) in &settings.volume_storage_policy {
+        ensure!(
+            volume.backends.get(backend).is_some_and(is_shared),
+            "volume_storage_policy.{backend}: there is no [volume.backend.{backend}] with the object driver"
+        );
+        let index = placement.objects.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
+        let index = index.with_context(|| {
+            format!("volume_storage_policy.{backend}: there is no policy {name:?}. See `kodiak cluster policy list`")
+        })?;
+        policies.insert(backend.clone(), index.try_into()?);
+    }
+    Ok(policies)
+}
+
 /// Starts the API and the scheduler, without back ends.
 pub async fn start_api(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     start(Role::Api, bound, wiring).await
@@ -141,13 +169,23 @@ async fn open(role: Role, wiring: &mut Wiring<'_>) -> Result<Volumes> {
     }
     let dependencies = Dependencies { db, queue, chunks, containers, images, vault: wiring.vault()?, log };
     let deployment = Deployment::new(role, wiring.settings.database.url.is_some());
+    let policies = backend_policies(wiring.settings)?;
     let volumes = kodiak_volume::open_as(deployment, own, dependencies).await?;
+    for (backend, policy) in &policies {
+        volumes.set_backend_policy(backend, *policy);
+    }
     if let Some(compute) = wiring.peer(&compute::SERVICE)? {
         volumes.send_events_to(compute);
     }
     if role != Role::Api && section(wiring.settings)?.backends.values().any(is_shared) {
         let node = wiring.settings.cluster.node.clone();
-        let gauge = Gauge { node, store: store.clone(), sources: wiring.sources.clone() };
+        let gauge = Gauge {
+            node,
+            store: store.clone(),
+            sources: wiring.sources.clone(),
+            chunks: wiring.control.chunks.clone(),
+            policies: policies.into_values().collect(),
+        };
         if wiring.settings.cluster.folder.is_none() {
             // The first request must find the default. A member would have to wait for its peers.
             gauge.report(&volumes).await;

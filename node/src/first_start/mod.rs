@@ -15,9 +15,10 @@ use crate::config::data::{
     CONFIG, PLACEMENT_KEY, administrator, make_folder, make_placement_key, settings, write_settings,
 };
 use crate::config::host_folder;
-use crate::config::settings::ClusterSettings;
+use crate::config::settings::{ClusterSettings, Settings};
 use crate::control_plane::descriptor::{NewService, SERVICES};
-use crate::layout::initial::{self, StorageOptions};
+use crate::layout::initial::StorageOptions;
+use crate::layout::plan::{BULK, FAST, Plan};
 pub use undo::FirstStart;
 pub(crate) use undo::{MARKER, confirm};
 
@@ -104,8 +105,9 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
     check_unused(data)?;
     shape.check()?;
     make_folder(data)?;
-    let index = initial::index(shape.storage.index.as_deref(), &shape.storage.device)?;
-    let devices = shape.storage.create(data, NODE)?;
+    let plan = Plan::choose(&shape.storage)?;
+    let index = plan.create_index(data)?;
+    let devices = plan.create(data, NODE)?;
     make_placement_key(data)?;
     let cluster = ClusterSettings {
         node: NODE.into(),
@@ -113,9 +115,7 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
         account_ring: Some("rings/account.ring".into()),
         container_ring: Some("rings/container.ring".into()),
         object_rings: vec!["rings/object-0.ring".into()],
-        protection: Vec::from_iter(
-            Some(shape.storage.protection().0).filter(|it| *it != Protection::Replicated),
-        ),
+        protection: Vec::from_iter(Some(plan.objects.protection).filter(|it| *it != Protection::Replicated)),
         default_policy: None,
         ovn_failover: false,
         mode: Vec::new(),
@@ -140,6 +140,18 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
         let listen = given.unwrap_or_else(|| service.default_address(shape.listen));
         notes.extend((service.enable)(&mut settings, NewService { folder: data, listen })?);
     }
+    if plan.fast.is_some() {
+        add_fast_policy(&mut settings, plan.objects.protection);
+    }
     write_settings(data, &settings)?;
-    Ok(Some(notes.join(" ")))
+    Ok(Some([vec![notes.join(" ")], plan.notes].concat().join("\n")))
+}
+
+fn add_fast_policy(settings: &mut Settings, bulk: Protection) {
+    settings.proxy.swift.policies = vec![FAST.into(), BULK.into()];
+    settings.cluster.object_rings.push("rings/object-1.ring".into());
+    settings.cluster.protection = vec![Protection::Replicated, bulk];
+    settings.cluster.default_policy = Some(BULK.into());
+    // Also without the volume service, which may be enabled later.
+    settings.volume_storage_policy.insert("store".into(), FAST.into());
 }

@@ -71,6 +71,9 @@ fn shared(settings: &Settings) -> Result<Vec<(&'static str, Value)>> {
             section["server"] = Value::Null;
             values.push(("[identity]", section));
         }
+        if settings.runs_volume_worker() {
+            values.push(("[volume_storage_policy]", json!(settings.volume_storage_policy)));
+        }
         if settings.runs_services() {
             values.push(("[chunks.store]", portable(json!(settings.chunks.stores))));
         }

@@ -82,6 +82,7 @@ codes! {
     LOCAL_SERVER_DISKS = "local-server-disks", Unprotected;
     OVERLOADED = "overloaded", Notice;
     SHARED_DISK = "shared-disk", Notice;
+    DEVICE_UNUSED = "device-unused", Notice;
     OLDER_RELEASE = "older-release", Notice;
     APPLY_OUTDATED = "apply-outdated", Notice;
     RECOVERY_KIT = "recovery-kit", Notice;

@@ -34,7 +34,7 @@ pub struct Margins {
 }
 
 /// How many of the largest groups can go while `needed` replicas remain.
-fn survives<T: Ord>(replicas: impl Iterator<Item = T>, needed: usize) -> usize {
+pub(crate) fn survives<T: Ord>(replicas: impl Iterator<Item = T>, needed: usize) -> usize {
     let mut groups = BTreeMap::new();
     replicas.for_each(|group| *groups.entry(group).or_insert(0) += 1);
     Tolerance::of_spread(groups.into_values().collect(), needed).nodes
@@ -51,6 +51,14 @@ impl Margin {
 }
 
 impl Margins {
+    /// Without the nodes, which can have devices of several classes.
+    pub(super) fn of_disks(&self) -> Margins {
+        let mut margins = self.clone();
+        margins.without_outage.nodes = 0;
+        margins.without_data_loss.nodes = 0;
+        margins
+    }
+
     fn add(&mut self, replicas: &Replicas<'_>) {
         let Replicas { complete, holders, .. } = replicas;
         self.unavailable_partitions += usize::from(!replicas.is_available());
@@ -72,6 +80,24 @@ impl Margins {
 }
 
 pub fn margins(placement: &Placement, nodes: &[Node]) -> Margins {
+    of_partitions(placement, nodes, |_| true)
+}
+
+/// The margins of the partitions that depend on devices of one class. `None` if there are none.
+pub(super) fn of_class(placement: &Placement, nodes: &[Node], class: &str) -> Option<Margins> {
+    let classes = crate::classes::assigned(placement);
+    let margins = of_partitions(placement, nodes, |replicas| {
+        let mut devices = replicas.up.iter().chain(replicas.holders.iter().flatten().flatten());
+        // During a move, the only copy can still be on a device that the ring no longer names.
+        let may_be_anywhere = replicas.complete.len() < replicas.up.len() && replicas.may_hide_writes();
+        replicas.class.is_none_or(|own| own == class)
+            || may_be_anywhere
+            || devices.any(|it| classes.get(&(it.node, it.name)) == Some(&class))
+    });
+    (margins.without_outage.disks < Margin::UNLIMITED.disks).then_some(margins)
+}
+
+fn of_partitions(placement: &Placement, nodes: &[Node], counts: impl Fn(&Replicas<'_>) -> bool) -> Margins {
     let mut margins = Margins {
         without_outage: Margin::UNLIMITED,
         without_data_loss: Margin::UNLIMITED,
@@ -80,7 +106,7 @@ pub fn margins(placement: &Placement, nodes: &[Node]) -> Margins {
         unknown_partitions: 0,
         can_survey: can_survey(nodes),
     };
-    Inventory::of(placement, nodes).partitions().for_each(|replicas| margins.add(&replicas));
+    Inventory::of(placement, nodes).partitions().filter(counts).for_each(|replicas| margins.add(&replicas));
     margins
 }
 

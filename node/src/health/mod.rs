@@ -42,13 +42,18 @@ pub struct Node {
 }
 
 impl Node {
+    /// `None` if it is down.
+    pub(crate) fn report(&self) -> Option<&crate::report::Report> {
+        self.status.as_ref().ok().map(|status| &status.report)
+    }
+
     /// See [`crate::report::Report::has_lost_records`].
     pub fn has_lost_records(&self) -> bool {
         self.status.as_ref().is_ok_and(|status| status.report.has_lost_records)
     }
 }
 
-/// The policies, with the device sizes that the nodes report. A device that is down counts as the smallest.
+/// The policies, with the device sizes that the nodes report. A device that is down counts as the smallest of its class.
 pub fn layouts(placement: &Placement, nodes: &[Node]) -> Vec<PolicyLayout> {
     let mut sizes = HashMap::new();
     for (node, status) in nodes.iter().filter_map(|node| Some((&node.name, node.status.as_ref().ok()?))) {
@@ -64,8 +69,12 @@ pub fn layouts(placement: &Placement, nodes: &[Node]) -> Vec<PolicyLayout> {
             sizes.insert((node.clone(), device.name.clone()), capacity / sharing.max(1) as u64);
         }
     }
-    let smallest = sizes.values().min().unwrap_or(&0);
+    let classes = crate::classes::assigned(placement);
+    let class_of = |node: &str, device: &str| classes.get(&(node, device)).map(|class| (*class).to_owned());
     layout::policies(placement, |device| {
-        *sizes.get(&(device.node.clone(), device.name.clone())).unwrap_or(smallest)
+        let class = class_of(&device.node, &device.name);
+        let similar = sizes.iter().filter(|((node, name), _)| class_of(node, name) == class);
+        let own = sizes.get(&(device.node.clone(), device.name.clone()));
+        *own.or_else(|| similar.map(|(_, size)| size).min()).unwrap_or(&0)
     })
 }

@@ -112,6 +112,17 @@ impl Monitor {
     }
 }
 
+/// A series cannot be removed, so a class that is gone gets the size 0.
+fn export_classes(summary: &Summary, previous: Option<&Summary>) {
+    let earlier = previous.into_iter().flat_map(Summary::class_space).map(|(name, ..)| (name, 0, 0));
+    let gone = earlier.filter(|(name, ..)| summary.class_space().all(|(other, ..)| other != *name));
+    for (name, size, available) in summary.class_space().chain(gone) {
+        let label = [("class", name.to_owned())];
+        metrics::gauge!("kodiak_class_size_bytes", &label).set(size as f64);
+        metrics::gauge!("kodiak_class_available_bytes", &label).set(available as f64);
+    }
+}
+
 fn pause_after(summary: &Summary) -> Duration {
     // A brief outage must not look like a long one.
     if summary.findings.iter().any(|finding| finding.is(Code::NO_QUORUM)) {
@@ -150,7 +161,9 @@ impl Assessor {
             Arc::new(Summary::assess(&self.folder, settings, &placement, &nodes, MAX_USED_PERCENT)?);
 
         *reuse_until = Instant::now() + MAX_REUSE.min(begun.elapsed() * REUSE_FACTOR);
-        *self.last.lock() = Some((summary.clone(), Instant::now() + pause_after(&summary) + GRACE));
+        let previous =
+            self.last.lock().replace((summary.clone(), Instant::now() + pause_after(&summary) + GRACE));
+        export_classes(&summary, previous.as_ref().map(|(previous, _)| &**previous));
         Ok(summary)
     }
 }

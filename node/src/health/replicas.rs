@@ -37,6 +37,8 @@ pub(super) struct Rule {
 /// The state of one partition.
 pub(super) struct Replicas<'a> {
     pub rule: Rule,
+    /// The device class that its ring is limited to.
+    pub class: Option<&'a str>,
     /// Handoffs can hold the only copies of a write.
     pub counts_handoffs: bool,
     /// The node of each primary in the ring.
@@ -198,6 +200,7 @@ impl<'a> Inventory<'a> {
         };
         Replicas {
             rule,
+            class: wanted.ring.classes().limit(),
             counts_handoffs,
             assigned: primaries().map(|it| it.node.as_str()).collect(),
             up: up.iter().map(|it| it.device).collect(),

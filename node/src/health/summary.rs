@@ -1,5 +1,6 @@
 //! Turns the nodes' reports into findings and a verdict.
 
+mod classes;
 mod text;
 
 use std::cmp::Reverse;
@@ -12,6 +13,7 @@ use kodiak_dashboard::status::Disk;
 use kodiak_storage_api::{Placement, Policy, Protection};
 use serde::Serialize;
 
+use self::classes::Class;
 use super::facts::Gathered;
 use super::finding::Severity;
 use super::margin::{Margin, Margins, margins};
@@ -65,8 +67,17 @@ struct Space {
     size_bytes: u64,
     available_bytes: u64,
     fullest_percent: u64,
-    /// What compaction is about to add to `available_bytes`.
-    reclaimable_bytes: u64,
+    /// What compaction is about to add to `available_bytes`. It is not known for a single class.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reclaimable_bytes: Option<u64>,
+}
+
+impl Space {
+    fn add(&mut self, device: &DeviceRoom) {
+        self.size_bytes += device.total;
+        self.available_bytes += device.available;
+        self.fullest_percent = self.fullest_percent.max(used_percent(device.total, device.available));
+    }
 }
 
 /// Partition replicas that are on their way.
@@ -90,6 +101,8 @@ pub struct Summary {
     objects_may_fail: Margins,
     unavailable_partitions: usize,
     space: Space,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    classes: Vec<Class>,
     repair: Repair,
     objects: Losses,
     /// Missing while the store is unavailable.
@@ -128,8 +141,14 @@ impl Summary {
             unavailable_partitions: may_fail.unavailable_partitions,
             objects_may_fail: may_fail.clone(),
             may_fail: may_fail.clone(),
-            space: Space::default(),
+            space: Space {
+                reclaimable_bytes: Some(reports().map(|it| it.reclaimable_bytes).sum()),
+                ..Space::default()
+            },
+            classes: Class::all(placement, nodes),
             repair: Repair {
+                // Those that a later step moves to their class will need a backfill too.
+                backfill: placement.rings().map(kodiak_ring::Ring::outside_class).sum(),
                 out_of_sync: may_fail.degraded_partitions + may_fail.unknown_partitions,
                 ..Repair::default()
             },
@@ -220,7 +239,10 @@ impl Summary {
 
     fn add_layout(&mut self, placement: &Placement, nodes: &[Node]) {
         for policy in &placement.objects {
-            self.add_all(Code::TOO_FEW_DEVICES, self.devices.blocks_writes(policy, &self.nodes));
+            self.add_all(
+                Code::TOO_FEW_DEVICES,
+                self.devices_for(&policy.ring).blocks_writes(policy, &self.nodes),
+            );
         }
         let incomplete = self.policies.iter().filter(|it| it.missing_devices > 0);
         self.findings.extend(incomplete.map(|policy| Code::TOO_FEW_DEVICES.finding(policy.to_string())));
@@ -239,6 +261,7 @@ impl Summary {
             );
         }
         self.findings.extend(disks::shared(placement, nodes));
+        self.add_unused_devices(placement);
     }
 
     fn add_facts(&mut self, Gathered { facts, findings, has_gaps }: Gathered) {
@@ -264,7 +287,6 @@ impl Summary {
         };
         let report = &status.report;
         self.nodes.up += 1;
-        self.space.reclaimable_bytes += report.reclaimable_bytes;
         self.repair.handoffs += status.holdings.iter().map(|holding| holding.for_others).sum::<u64>();
         if report.file_systems.is_empty() && !status.devices.is_empty() {
             self.add(
@@ -273,6 +295,7 @@ impl Summary {
             );
             remove(&mut self.may_fail);
             remove(&mut self.objects_may_fail);
+            self.classes.iter_mut().flat_map(|class| &mut class.may_fail).for_each(remove);
         } else if !report.can_survey {
             self.add(
                 Code::OLDER_RELEASE,
@@ -312,9 +335,7 @@ impl Summary {
 
     fn add_space(&mut self, node: &str, device: &DeviceRoom, report: &Report, max_used: u64) {
         let percent = used_percent(device.total, device.available);
-        self.space.size_bytes += device.total;
-        self.space.available_bytes += device.available;
-        self.space.fullest_percent = self.space.fullest_percent.max(percent);
+        self.space.add(device);
 
         let subject = format!("Device {} of node {node}", device.name);
         let lacks_inodes = report.devices_without_inodes.contains(&device.name);

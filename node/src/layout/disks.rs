@@ -37,6 +37,21 @@ fn whole_disks(entry: &Path) -> Option<BTreeSet<u64>> {
     Some(disks)
 }
 
+/// The disks under a path, or under its nearest parent that exists.
+pub(super) fn of_path(path: &Path) -> BTreeSet<u64> {
+    data::resolve(path).ancestors().find_map(|path| file_system_of(path).ok()).map(under).unwrap_or_default()
+}
+
+/// Whether any disk under a path rotates, if the kernel knows that of all of them.
+pub fn rotates(path: &Path) -> Option<bool> {
+    let flag = |disk: u64| {
+        let file = format!("/sys/dev/block/{}:{}/queue/rotational", major(disk), minor(disk));
+        Some(std::fs::read_to_string(file).ok()?.trim() == "1")
+    };
+    let flags: Vec<bool> = of_path(path).into_iter().map(flag).collect::<Option<_>>()?;
+    flags.into_iter().max()
+}
+
 /// The disk of each device, from the file system of each. Devices that have any disk in common get the same one.
 pub fn of_devices(file_systems: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     let disks: Vec<_> = file_systems.values().copied().map(under).collect();
@@ -44,7 +59,7 @@ pub fn of_devices(file_systems: &BTreeMap<String, u64>) -> BTreeMap<String, u64>
 }
 
 /// For each set, the lowest number that a chain of overlapping sets leads to.
-fn lowest_connected(sets: &[BTreeSet<u64>]) -> Vec<u64> {
+pub(super) fn lowest_connected(sets: &[BTreeSet<u64>]) -> Vec<u64> {
     let lowest = |mut own: BTreeSet<u64>| {
         while let Some(other) = sets.iter().find(|other| !other.is_disjoint(&own) && !other.is_subset(&own)) {
             own.extend(other);

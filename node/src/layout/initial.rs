@@ -9,8 +9,10 @@ use kodiak_ring::{NewDevice, RingBuilder};
 use kodiak_storage_api::{ErasureCode, Protection};
 use kodiak_storage_node::{DeviceSettings, IndexSettings};
 
+use super::plan::Plan;
 use super::{count, disks};
 use crate::bootstrap::is_in_image;
+use crate::classes::proposed::ClassOptions;
 use crate::config::data;
 
 #[derive(Args, Clone, Debug, Default)]
@@ -32,6 +34,8 @@ pub struct StorageOptions {
     /// Directory for the devices' indexes, such as on an SSD. First start only. Default: each on its device.
     #[arg(long, value_name = "PATH")]
     pub index: Option<PathBuf>,
+    #[command(flatten)]
+    pub classes: ClassOptions,
 }
 
 impl StorageOptions {
@@ -68,15 +72,17 @@ impl StorageOptions {
             "{replicas} {what} need {}, but there are {devices}. Give more devices, or ask for fewer {what}",
             count(replicas, "device")
         );
-        Ok(())
+        self.classes.check(&self.device)
     }
+}
 
+impl Plan {
     /// Checks the devices' folders, and writes the rings.
     pub fn create(&self, folder: &Path, node: &str) -> Result<Vec<DeviceSettings>> {
-        let devices = devices(folder, &self.device, self.device_count().try_into()?)?;
+        let devices = devices(folder, &self.options.device, self.options.device_count().try_into()?)?;
         let slots: Vec<Slot> =
             devices.iter().map(|it| Slot { device: it.name.clone(), path: folder.join(&it.path) }).collect();
-        for slot in slots.iter().take(self.device.len()) {
+        for slot in slots.iter().take(self.options.device.len()) {
             let path = slot.path.display();
             ensure!(
                 !slot.has_data(),
@@ -84,21 +90,20 @@ impl StorageOptions {
             );
             slot.create_empty()?;
         }
-        let (protection, replicas) = self.protection();
-        let metadata = if protection == Protection::Replicated {
-            replicas
-        } else {
-            protection.equivalent_replicas(replicas)
-        };
         data::make_folder(&folder.join("rings"))?;
-        for ((name, replicas), seed) in
-            [("account", metadata), ("container", metadata), ("object-0", replicas)].into_iter().zip(0..)
-        {
-            let mut ring = RingBuilder::new(data::PART_POWER, replicas as f64, 0, seed)?;
-            for Slot { device, .. } in &slots {
+        let rings = [&self.metadata, &self.metadata].into_iter().chain(&self.fast).chain([&self.objects]);
+        for ((plan, name), seed) in rings.zip(["account", "container", "object-0", "object-1"]).zip(0..) {
+            let mut ring = RingBuilder::new(data::PART_POWER, plan.replicas as f64, 0, seed)?;
+            if let Some(class) = &plan.class {
+                ring.limit_to_class(Some(class))?;
+            }
+            for (position, Slot { device, .. }) in slots.iter().enumerate() {
                 let mib = (disks::size(&slots, device) >> 20).max(1);
-                let weight = if self.device.is_empty() { 100.0 } else { mib as f64 / 1024.0 };
-                ring.add_device(NewDevice::new(1, 1, node, device).weight(weight))?;
+                let weight = if self.options.device.is_empty() { 100.0 } else { mib as f64 / 1024.0 };
+                let id = ring.add_device(NewDevice::new(1, 1, node, device).weight(weight))?;
+                if let Some(class) = self.classes.get(position) {
+                    ring.set_device_class(id, Some(class))?;
+                }
             }
             ring.rebalance(0)?;
             let path = folder.join(format!("rings/{name}.ring"));

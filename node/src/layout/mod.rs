@@ -2,6 +2,7 @@
 
 pub mod disks;
 pub mod initial;
+pub(crate) mod plan;
 pub(crate) mod pools;
 
 use std::collections::BTreeSet;
@@ -25,6 +26,8 @@ use crate::object_plane::{member, placement};
 pub struct PolicyLayout {
     name: String,
     protection: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    class: Option<String>,
     survives: Tolerance,
     usable_bytes: u64,
     /// The further devices that an erasure code needs before it stores blocks.
@@ -53,6 +56,7 @@ pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<Pol
         PolicyLayout {
             name: policy.name.clone(),
             protection,
+            class: policy.ring.classes().limit().map(str::to_owned),
             survives,
             is_limited_by_metadata: matches!(policy.protection, Protection::Erasure(code) if survives.disks + code.data() < replicas),
             usable_bytes: if missing_devices == 0 { policy.capacity(&size) } else { 0 },
@@ -63,16 +67,18 @@ pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<Pol
     placement.objects.iter().map(describe).collect()
 }
 
-/// The policy of a store that has just been created on this node.
-pub fn of_new_store(settings: &Settings) -> Result<PolicyLayout> {
+/// A line for each policy of a store that has just been created on this node.
+pub fn of_new_store(settings: &Settings) -> Result<String> {
     let slots = data::slots(settings);
     let size = |device: &Device| disks::capacity(&slots, &device.name, settings.storage.reserve);
-    Ok(policies(&placement::placement(settings)?, size).swap_remove(0))
+    let policies = policies(&placement::placement(settings)?, size);
+    Ok(Vec::from_iter(policies.iter().map(ToString::to_string)).join("\n"))
 }
 
 impl fmt::Display for PolicyLayout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}) ", self.name, self.protection)?;
+        let class = self.class.as_ref().map(|class| format!(" on {class}")).unwrap_or_default();
+        write!(f, "{} ({}{class}) ", self.name, self.protection)?;
         if self.missing_devices > 0 {
             let devices = count(self.missing_devices, "more device");
             return write!(f, "needs {devices} before it stores objects over 16 KiB. Add nodes or devices.");

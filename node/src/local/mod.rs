@@ -45,6 +45,8 @@ pub enum Request {
     Check { deep: bool },
     /// The result is [`Contents`].
     Contents,
+    /// The result is a [`crate::classes::review::Stock`].
+    Stock,
     /// The result is the clock's remaining problem.
     ConfirmClock,
     /// Writes a checkpoint. The result is its head.
@@ -134,9 +136,12 @@ pub fn ask_with_findings<T: DeserializeOwned>(
         "user {user}, who owns none of the node's files, responds in its place"
     );
     stream.set_read_timeout(match request {
-        Request::Status | Request::Survey(_) | Request::Facts | Request::Transfers | Request::Contents => {
-            Some(STATUS_TIMEOUT)
-        }
+        Request::Status
+        | Request::Survey(_)
+        | Request::Facts
+        | Request::Transfers
+        | Request::Contents
+        | Request::Stock => Some(STATUS_TIMEOUT),
         Request::PendingSettings | Request::Record { .. } => Some(RECORD_TIMEOUT),
         _ => None,
     })?;

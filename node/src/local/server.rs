@@ -78,6 +78,7 @@ async fn perform(stream: &mut UnixStream, sources: &Arc<Sources>, devices: &Devi
             json!(Status { devices, holdings, report: sources.report(), rings, survey: None })
         }
         Request::Survey(scope) => json!(sources.probe.survey(&scope).await),
+        Request::Stock => json!(sources.stock().await?),
         Request::Facts => json!(sources.facts().await),
         Request::Transfers => crate::health::Transfers::reports(sources).await?,
         Request::Check { deep } => check(stream, sources, deep).await?,

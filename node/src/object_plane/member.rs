@@ -1,5 +1,6 @@
 //! A store that is a member of a cluster: its map, its listener, and what it does in the background.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,6 +25,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::classes::proposed;
 use crate::clock::Timekeeper;
 use crate::config::data;
 use crate::config::roles::Role;
@@ -55,6 +57,7 @@ pub struct Machine {
     home: Home,
     opened: Opened,
     devices: Vec<MemberDevice>,
+    proposed_classes: BTreeMap<String, String>,
     /// Devices whose disks are missing, unreadable or wrong.
     pub excluded: Vec<FailedDevice>,
     cluster: ClusterSettings,
@@ -98,6 +101,7 @@ impl Machine {
             }
         }
         mirror::restore_register(settings, &usable, &mut opened.stored)?;
+        let proposed_classes = proposed::of_devices(settings, &usable)?;
         let weights = weights(&usable)?;
         let devices = usable.into_iter().zip(disks).zip(weights);
         let devices =
@@ -108,6 +112,7 @@ impl Machine {
             home,
             opened,
             devices,
+            proposed_classes,
             excluded,
             cluster,
             settings: shared.text()?,
@@ -140,7 +145,17 @@ impl Machine {
         key: PlacementKey,
         mirror: Arc<Mirror>,
     ) -> Result<Enlisted> {
-        let Machine { home, opened, devices, excluded: _, cluster, settings, affinity, listen } = self;
+        let Machine {
+            home,
+            opened,
+            devices,
+            proposed_classes,
+            excluded: _,
+            cluster,
+            settings,
+            affinity,
+            listen,
+        } = self;
         let Opened { authority, credentials, key: own, mut stored } = opened;
         stored.on_save(move || mirror.save());
         let map = stored.register().map().clone();
@@ -161,6 +176,9 @@ impl Machine {
             peers: peers.clone(),
             report: Box::new(report),
         });
+        for (device, class) in proposed_classes {
+            membership.propose_class(&device, Some(class));
+        }
         let (party, view) = remote::party(&membership, clock);
         let remotes = Arc::new(Remotes::new(party.clone(), node.clone(), client, affinity, cluster.peers));
         remotes.follow_starts(&membership);

@@ -8,9 +8,11 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use kodiak_cluster::change::ClassChange;
 use kodiak_cluster::disk::Slot;
-use kodiak_ring::{Device, NewDevice, RingBuilder};
+use kodiak_ring::{Device, NewDevice, RingBuilder, Standing};
 
+use crate::classes::proposed;
 use crate::config::data;
 use crate::config::settings::Settings;
 use crate::object_plane::member;
@@ -31,10 +33,43 @@ impl RingFile {
         self.ring.devices().map(|(device, _)| device).find(|device| device.name == name)
     }
 
+    /// Applies a change to the ring at `position` of [`load`], without a rebalance. Returns whether it has changed.
+    pub(crate) fn set_classes(&mut self, position: usize, change: &ClassChange) -> Result<bool> {
+        let name = self.path.file_stem().unwrap_or_default().to_string_lossy();
+        let replicas = self.ring.replicas().ceil() as usize;
+        Ok(change.apply_to_ring(position, &name, &mut self.ring, replicas)?)
+    }
+
+    /// Moves one replica of each partition, if that brings the ring closer to its class and its weights. Every device
+    /// must be backfilled, except for the `full` ones. A partition with one of those can move only that replica.
+    pub(crate) fn step(&mut self, full: &[String]) -> Result<bool> {
+        let distance = |ring: &RingBuilder| anyhow::Ok((ring.ring()?.outside_class(), ring.unsettled()));
+        let mut next = RingFile { path: self.path.clone(), ring: self.ring.clone() };
+        next.ring.forget_moves();
+        next.rebalance_around(
+            |device| if full.contains(&device.name) { Standing::Away } else { Standing::Whole },
+        )?;
+
+        let is_closer = distance(&next.ring)? < distance(&self.ring)?;
+        if is_closer {
+            *self = next;
+        }
+        Ok(is_closer)
+    }
+
+    /// Such as ` of class ssd`, for a message about the ring's devices.
+    pub(crate) fn class_words(ring: &RingBuilder) -> String {
+        ring.classes().limit().map(|class| format!(" of class {class}")).unwrap_or_default()
+    }
+
     fn rebalance(&mut self) -> Result<()> {
+        self.rebalance_around(|_| Standing::Whole)
+    }
+
+    fn rebalance_around(&mut self, standing: impl Fn(&Device) -> Standing) -> Result<()> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).context("the system clock is before 1970")?;
         let hours = u32::try_from(now.as_secs() / 3600).unwrap_or(u32::MAX);
-        let rebalanced = self.ring.rebalance(hours);
+        let rebalanced = self.ring.rebalance_around(hours, standing);
         rebalanced.map(drop).with_context(|| format!("cannot rebalance {}", self.path.display()))
     }
 }
@@ -82,8 +117,14 @@ pub fn with_device(settings: &Settings, new: &Slot) -> Result<Vec<RingFile>> {
         let weight: f64 = others.iter().map(|device| device.weight).sum();
         let capacity: f64 = others.iter().map(|device| size(&device.name)).sum();
         let device = NewDevice::new(first.region, first.zone, &settings.cluster.node, &new.device);
-        file.ring.add_device(device.weight(weight * size(&new.device) / capacity))?;
-        file.rebalance()?;
+        let id = file.ring.add_device(device.weight(weight * size(&new.device) / capacity))?;
+        if !file.ring.classes().is_empty() {
+            file.ring.set_device_class(id, proposed::of_device(settings, new)?.as_deref())?;
+        }
+        // The next step of a move to a class uses the device, and knows which replicas may move.
+        if file.ring.ring()?.outside_class() == 0 {
+            file.rebalance()?;
+        }
     }
     Ok(files)
 }
@@ -94,10 +135,11 @@ pub fn grown(settings: &Settings, replicas: usize, policies: &BTreeSet<usize>) -
     for (position, mut file) in load(settings)?.into_iter().enumerate() {
         let current = file.ring.replicas() as usize;
         if current < replicas && position.checked_sub(2).is_none_or(|index| policies.contains(&index)) {
-            let devices = file.ring.devices().filter(|(device, _)| device.weight > 0.0).count();
+            let devices = file.ring.usable_devices().count();
             ensure!(
                 replicas <= devices,
-                "{replicas} replicas need {replicas} devices, but {} has {devices}",
+                "{replicas} replicas need {replicas} devices{}, but {} has {devices}",
+                RingFile::class_words(&file.ring),
                 file.path.display()
             );
             // New replicas have no vote. Up to twice the count, the old ones are a read quorum without them.
@@ -115,7 +157,9 @@ pub fn without_device(settings: &Settings, name: &str) -> Result<Vec<RingFile>> 
     for mut file in load(settings)? {
         let Some(id) = file.device(name).map(|device| device.id) else { continue };
         file.ring.remove_device(id)?;
-        file.rebalance().with_context(|| {
+        // A move to a class may be waiting for a backfill, so no other replica may move with those of this device.
+        let has_class = file.ring.classes().limit().is_some();
+        file.rebalance_around(|_| if has_class { Standing::Filling } else { Standing::Whole }).with_context(|| {
             format!(
                 "cannot remove device {name}: mount a new disk and run `kodiak device reset {name}` instead"
             )
@@ -137,10 +181,11 @@ pub fn drained(settings: &Settings, name: &str) -> Result<Vec<RingFile>> {
         let Some(id) = file.device(name).filter(|it| before > 0 || it.weight > 0.0).map(|it| it.id) else {
             continue;
         };
-        let others = file.ring.devices().filter(|(it, _)| it.id != id && it.weight > 0.0).count();
+        let others = file.ring.usable_devices().filter(|it| it.id != id).count();
         ensure!(
             others as f64 >= replicas,
-            "cannot remove device {name}: the replica count is {replicas}. Add another device first"
+            "cannot remove device {name}: the replica count is {replicas}. Add another device{} first",
+            RingFile::class_words(&file.ring)
         );
         file.ring.set_weight(id, 0.0)?;
         // The caller has waited for the previous moves.

@@ -49,6 +49,8 @@ struct ControlPlane {
     image: Option<kodiak_image::Settings>,
     image_catalogue: Option<kodiak_image::CatalogueSettings>,
     volume: Option<kodiak_volume::Settings>,
+    #[serde(default)]
+    volume_storage_policy: BTreeMap<String, String>,
     dashboard: Option<kodiak_dashboard::Settings>,
     #[serde(default)]
     sso: BTreeMap<String, kodiak_dashboard::SsoSettings>,
@@ -65,6 +67,7 @@ impl Template {
             image: settings.image.clone().map(|own| kodiak_image::Settings { nbd: None, ..own }),
             image_catalogue: settings.image_catalogue.clone(),
             volume: settings.volume.as_ref().map(volume::cluster_wide),
+            volume_storage_policy: settings.volume_storage_policy.clone(),
             dashboard: settings.dashboard.clone(),
             sso: settings.sso.clone(),
         });
@@ -181,6 +184,7 @@ impl Template {
         (settings.image, settings.dashboard) = (plane.image, plane.dashboard);
         settings.image_catalogue = plane.image_catalogue;
         (settings.sso, settings.checkpoint) = (plane.sso, plane.checkpoint);
+        settings.volume_storage_policy = plane.volume_storage_policy;
         let host = settings.cluster.node.clone();
         settings.volume = plane.volume.map(|shared| kodiak_volume::Settings { host, ..shared });
         for service in SERVICES {

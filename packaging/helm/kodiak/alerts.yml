@@ -103,6 +103,13 @@ groups:
         annotations:
           summary: "Device {{ $labels.device }} of {{ $labels.instance }} has failed. Run: kodiak cluster status"
 
+      - alert: KodiakClassFilling
+        expr: min without (instance, pod) (kodiak_class_available_bytes / kodiak_class_size_bytes) < 0.2
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Device class {{ $labels.class }} is over 80% full. Add devices of that class."
+
       - alert: KodiakDeviceFilling
         expr: kodiak_device_available_bytes / kodiak_device_size_bytes < 0.15 unless kodiak_device_failed == 1
         for: 10m

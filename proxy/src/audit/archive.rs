@@ -101,7 +101,7 @@ pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration)
     let policy = match policy(store).await? {
         Some(policy) => policy,
         None => {
-            let policy = store.current_map().internal_policy();
+            let policy = store.current_map().bulk_policy();
             store.create_container(ACCOUNT, CONTAINER, policy, Vec::new()).await?.0.directory.policy
         }
     };

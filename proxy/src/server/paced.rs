@@ -81,7 +81,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_download_to_a_fast_client_yields_to_other_callers() {
         let frames = stream::iter((0..8).map(|_| Ok(Frame::data(Bytes::from_static(b"piece")))));
-        let mut body = Paced::new(ResponseBody::new(StreamBody::new(frames)));
+        let mut body = Paced::new(ResponseBody::new(StreamBody::new(frames)), Recording::default());
         let sent = Cell::new(0);
         let send = pin!(async {
             while body.frame().await.is_some() {

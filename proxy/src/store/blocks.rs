@@ -64,7 +64,7 @@ impl Store {
         let affinity = self.write_affinity.load();
         if !affinity.is_empty() || self.map().mode(policy)? == Mode::Available {
             let copies = replicas.len();
-            let targets = nearest(self.map().near_seats(place.0, place.1)?, &affinity, copies);
+            let targets = nearest(self.map().write_seats(place.0, place.1)?, &affinity, copies);
             let write = |replica: Replica| write(0, replica);
             return Ok(quorum::write_any(quorum::majority(copies), copies, targets, write).await?);
         }

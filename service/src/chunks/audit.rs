@@ -46,8 +46,18 @@ impl Chunks {
     }
 
     async fn scan(&self, delete: Delete) -> Result<u64> {
-        let (prefix, mut after, mut unlisted) = (format!("{}/", self.0.space), String::new(), 0);
-        let objects = self.objects(OWN)?;
+        let mut unlisted = 0;
+        // The store with the inventories is last, because any unlisted chunk keeps them.
+        for store in self.policy_stores().await?.into_iter().chain([OWN.to_owned()]) {
+            unlisted = self.scan_store(&store, delete, unlisted).await?;
+        }
+        Ok(unlisted)
+    }
+
+    /// Adds to the count `unlisted`.
+    async fn scan_store(&self, store: &str, delete: Delete, mut unlisted: u64) -> Result<u64> {
+        let (prefix, mut after) = (format!("{}/", self.0.space), String::new());
+        let objects = self.objects(store)?;
         loop {
             let names = objects.list(&prefix, &after, PAGE).await?;
             let Some(last) = names.last() else { return Ok(unlisted) };

@@ -22,7 +22,7 @@ use super::changes::Patch;
 use super::editor::{Disk, padded};
 use super::store::{self, Chunk};
 use super::writer::store_chunk;
-use super::{Chunks, OWN, codec, reader};
+use super::{Chunks, codec, reader};
 use crate::db::{Connection, rows};
 use crate::error::{Error, Result};
 use crate::values;
@@ -205,7 +205,7 @@ impl Disk {
     pub async fn merge_copy(&self, copy: &str) -> Result<()> {
         let database = &self.chunks.0.db;
         while let [first] = self.with_deltas(copy, 0, 1).await?[..] {
-            let stage = self.chunks.begin(self.chunk_size, OWN).await?;
+            let stage = self.chunks.begin(self.chunk_size, &self.chunks.home()).await?;
             let page = places(&mut *database.read().await?, copy, first..first + PAGE).await?;
             let page: Vec<_> = (first..).zip(page).filter(|(_, place)| !place.deltas.is_empty()).collect();
             let positions: Vec<_> =

@@ -118,6 +118,8 @@ pub(super) struct Disk {
 impl Editor {
     /// Opens it, as it was when the last one who had it died: `logs` is the folder where that has its log, if it may have one.
     pub(super) async fn open(chunks: Chunks, id: &str, logs: Option<&Path>) -> Result<Editor> {
+        let home = store::store_of(&mut *chunks.0.db.read().await?, id).await?;
+        let chunks = chunks.in_store(&home);
         let disk = match Disk::open(&chunks, id, logs).await {
             // A flush of the last one has only just come through. There is no other behind it.
             Err(Error::Conflict(_)) => Disk::open(&chunks, id, logs).await?,
@@ -143,6 +145,11 @@ impl Editor {
         let mut stage = self.disk.stage.lock().await;
         self.disk.bring(&mut stage).await?;
         self.disk.chunks.copy(&self.disk.id).await
+    }
+
+    /// Whether it is in a [storage policy of its own](Chunks::in_policy).
+    pub fn has_own_policy(&self) -> bool {
+        self.disk.chunks.home() != OWN
     }
 
     #[cfg(test)]

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::changes::{Change, MOST};
 use super::journal::Position;
 use super::store::Chunk;
-use super::{Chunks, OWN, codec, key};
+use super::{Chunks, codec, key};
 use crate::db::Row;
 use crate::error::{Error, Result};
 
@@ -46,7 +46,11 @@ impl ListedChunk {
 impl Chunks {
     /// The data of a chunk. `None` if it is missing or corrupt.
     pub async fn export(&self, listed: &ListedChunk) -> Result<Option<Bytes>> {
-        match self.objects(OWN)?.get_immutable(&self.name(&listed.chunk), 0..listed.max_size()).await {
+        match self
+            .objects(&listed.chunk.store)?
+            .get_immutable(&self.name(&listed.chunk), 0..listed.max_size())
+            .await
+        {
             Err(Error::NotFound { .. }) => Ok(None),
             Err(error) if error.is_corrupt() => Ok(None),
             object => Ok(listed.verify(object?)),
@@ -57,7 +61,7 @@ impl Chunks {
     pub async fn import(&self, listed: &ListedChunk, bytes: Bytes) -> Result<bool> {
         let Some(bytes) = listed.verify(bytes) else { return Ok(false) };
         let object = if listed.is_encrypted || listed.chunk.plain { bytes } else { codec::pack(bytes) };
-        self.objects(OWN)?.put(&self.name(&listed.chunk), object).await.map(|()| true)
+        self.objects(&listed.chunk.store)?.put(&self.name(&listed.chunk), object).await.map(|()| true)
     }
 
     /// The flushed writes that a manifest lacks, in order, given its column `editor`. A range without bytes is zeros.

@@ -15,7 +15,7 @@ use super::left::Left;
 use super::log::Log;
 use super::store::{self, Splice};
 use super::writer::store_chunk;
-use super::{Chunks, LEASE, OWN, codec};
+use super::{Chunks, LEASE, codec};
 use crate::error::{Error, Result};
 
 /// Chunks of a flush that are under way at once.
@@ -95,7 +95,10 @@ impl Disk {
         // One that was not used to its end may name chunks: its lease ends.
         let mut own = match stage.take().filter(|stage| stage.renewed.elapsed() < LEASE / 2) {
             Some(own) => own,
-            None => Stage { id: self.chunks.begin(self.chunk_size, OWN).await?, renewed: Instant::now() },
+            None => Stage {
+                id: self.chunks.begin(self.chunk_size, &self.chunks.home()).await?,
+                renewed: Instant::now(),
+            },
         };
         let id = own.id.clone();
         let allows_deltas = !rings.is_empty() && leaving.len() > SMALL_FOLD;

@@ -64,6 +64,7 @@ mod names;
 mod parent;
 mod pins;
 mod places;
+mod policies;
 #[cfg(test)]
 mod power_tests;
 mod random;
@@ -161,12 +162,18 @@ const LEASE: Duration = Duration::from_secs(900);
 
 /// The chunks of all services of a cloud. Clones are the same ones.
 #[derive(Clone)]
-pub struct Chunks(Arc<Parts>);
+pub struct Chunks(
+    Arc<Parts>,
+    /// See [`Chunks::in_policy`].
+    Option<u16>,
+);
 
 struct Parts {
     db: Database,
     /// By name.
     stores: BTreeMap<String, Arc<dyn Objects>>,
+    /// The places in storage policies that were used so far, by index.
+    policies: parking_lot::Mutex<BTreeMap<u16, Option<Arc<dyn Objects>>>>,
     settings: ChunkSettings,
     /// What the names of all objects begin with.
     space: String,
@@ -213,9 +220,10 @@ impl Chunks {
         let far_readers = Arc::new(Semaphore::new(reader::far_readers(&settings)));
         let kept = random::keep(settings.memory, settings.size);
         let names = Names::start(db.clone());
-        Ok(Chunks(Arc::new(Parts {
+        let parts = Parts {
             db,
             stores,
+            policies: Default::default(),
             settings,
             space,
             places,
@@ -224,7 +232,8 @@ impl Chunks {
             names,
             has_older_release: false.into(),
             replica: OnceLock::new(),
-        })))
+        };
+        Ok(Chunks(Arc::new(parts), None))
     }
 
     /// Begins to write bytes.
@@ -267,12 +276,12 @@ impl Chunks {
 
     /// The objects of an external store, for data other than chunks. A folder that is not mounted is unavailable.
     pub fn external_store(&self, name: &str) -> Result<Arc<dyn Objects>> {
-        self.objects(name).cloned()
+        self.objects(name)
     }
 
-    fn objects(&self, store: &str) -> Result<&Arc<dyn Objects>> {
+    fn objects(&self, store: &str) -> Result<Arc<dyn Objects>> {
         let missing = || Error::Unavailable(format!("Store {store} is not configured on this node."));
-        self.0.stores.get(store).ok_or_else(missing)
+        self.0.stores.get(store).cloned().or_else(|| self.policy_objects(store)).ok_or_else(missing)
     }
 
     /// What is there under this id, ready to be read.
@@ -285,7 +294,8 @@ impl Chunks {
         if !SIZES.contains(&usize::try_from(chunk_size).unwrap_or(0)) {
             return Err(Error::invalid("chunk size must be 4 KiB to 64 MiB"));
         }
-        Ok(Written { id: self.begin(chunk_size, OWN).await?, size })
+        self.register_home().await?;
+        Ok(Written { id: self.begin(chunk_size, &self.home()).await?, size })
     }
 
     /// Opens what is there under this id, to be changed in place. Whoever had it open before can change it no longer.
@@ -341,7 +351,7 @@ impl Chunks {
 
     /// Bytes of the chunks that are in the cloud's own store, each counted once and as long as it is without compression.
     pub async fn stored(&self) -> Result<u64> {
-        self.stored_in(OWN).await
+        self.stored_in(&self.home()).await
     }
 
     /// The same of a store elsewhere.

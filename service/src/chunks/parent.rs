@@ -36,7 +36,8 @@ impl Chunks {
         let id = Uuid::new_v4().simple().to_string();
         let sql = "INSERT INTO manifests (id, size, chunk_size, until, store, parent)
                    SELECT $1, 0, $2, $3, store, id FROM manifests WHERE (id = $4 OR mark = $4)
-                   AND COALESCE(until, 0) = 0 AND size <= $5 AND store = $6 AND parent IS NULL LIMIT 1";
+                   AND COALESCE(until, 0) = 0 AND size <= $5 AND (store = $6 OR store LIKE 'policy:%')
+                   AND parent IS NULL LIMIT 1";
         let values =
             values![id, store::integer(chunk_size)?, Chunks::until(), parent, store::integer(size)?, OWN];
         if execute(db, sql, values).await? == 0 {

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::key::MORE;
 use super::store::Chunk;
-use super::{Chunks, Key, OWN, codec, store};
+use super::{Chunks, Key, codec, policies, store};
 use crate::error::{Error, Result};
 
 /// Chunks that are read before whoever reads has taken the ones before.
@@ -138,7 +138,7 @@ pub(super) async fn fetch(chunks: &Chunks, chunk: &Chunk, key: Option<&Key>) -> 
 /// An unencrypted chunk of the cloud's own store. Unless it is compressed, the store's checksums replace the digest.
 pub(super) async fn fetch_unhashed(chunks: &Chunks, chunk: &Chunk) -> Result<Bytes> {
     let size = usize::try_from(chunk.size).map_err(Error::internal)?;
-    let object = chunks.objects(OWN)?.get_immutable(&chunks.name(chunk), 0..size as u64).await;
+    let object = chunks.objects(&chunk.store)?.get_immutable(&chunks.name(chunk), 0..size as u64).await;
     match object.map_err(missing_is_unavailable)? {
         plain if plain.len() == size => Ok(plain),
         packed => codec::unpack(packed, size, (&chunk.digest, None)),
@@ -185,7 +185,7 @@ impl Piece {
         let at = |place: u64| usize::try_from(place).map_err(Error::internal);
         let range = at(self.range.start)?..at(self.range.end)?;
         let Some(chunk) = self.chunk else { return Ok(vec![0; range.len()].into()) };
-        if unhashed && chunk.plain && chunk.store == OWN {
+        if unhashed && chunk.plain && policies::is_own(&chunk.store) {
             return fetch_part(&chunks, &chunk, self.range).await;
         }
         let bytes = fetch(&chunks, &chunk, key.as_ref()).await?;

@@ -21,7 +21,8 @@ pub async fn ensure_space(db: &Database) -> Result<String> {
 
 /// Whether a database that has an ID refers to chunks in the cloud's own object store.
 pub async fn has_own_chunks(db: &Database) -> Result<bool> {
-    let sql = "SELECT id FROM chunks WHERE store = $1 AND stored > 0 AND freed IS NULL LIMIT 1";
+    let sql = "SELECT id FROM chunks WHERE (store = $1 OR store LIKE 'policy:%')
+               AND stored > 0 AND freed IS NULL LIMIT 1";
     Ok(row(&mut *db.read().await?, sql, values![OWN]).await?.is_some())
 }
 

@@ -42,7 +42,8 @@ impl BackupBarrier {
         }
         // Under the write lock, no transaction is about to commit an earlier time.
         let (mut db, now) = (db.write().await?, Timestamp::now());
-        let sql = "SELECT id FROM chunks WHERE freed > $1 AND freed <= $2 AND store = $3 LIMIT 1";
+        let sql = "SELECT id FROM chunks WHERE freed > $1 AND freed <= $2
+                   AND (store = $3 OR store LIKE 'policy:%') LIMIT 1";
         let is_needed = row(&mut db, sql, values![self.covered, before, OWN]).await?.is_some();
         db.commit().await?;
         if is_needed {
@@ -118,6 +119,9 @@ impl Chunks {
         }
         for (name, objects) in stores {
             done = done.and(self.free((name, &**objects), before).await);
+        }
+        for name in self.policy_stores().await? {
+            done = done.and(self.free((&name, &*self.objects(&name)?), before).await);
         }
         done
     }

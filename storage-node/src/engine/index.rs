@@ -353,6 +353,12 @@ impl Index {
         Family::ALL.iter().filter_map(|family| size(family).ok().flatten()).sum()
     }
 
+    /// About how many keys a family has.
+    pub fn estimate_keys(&self, family: Family) -> Result<u64, NodeError> {
+        let keys = self.db.property_int_value_cf(self.family(family), "rocksdb.estimate-num-keys");
+        Ok(keys.map_err(|error| self.failed(error))?.unwrap_or(0))
+    }
+
     /// Bytes of its tables.
     pub fn on_disk(&self) -> u64 {
         let size = |family: &Family| {

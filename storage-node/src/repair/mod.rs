@@ -282,7 +282,7 @@ impl Repairer {
         let (may_be_stale, is_upgraded) =
             (was_away && !is_protected, self.is_upgraded.load(Ordering::Acquire));
         let name = &device.device.name;
-        if let Some(node) = self.local.get().filter(|_| healer.map.containers_share_nodes())
+        if let Some(node) = self.local.get().filter(|_| healer.map.listings_need_own_log())
             && let Err(error) = own_log::copy_listings(node, local.device, &healer.pace).await
         {
             tracing::warn!(device = name, %error, "failed to copy listings to the device's log; a restart retries");

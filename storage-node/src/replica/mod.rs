@@ -10,3 +10,4 @@ pub(crate) mod position;
 pub(crate) mod quarantine;
 pub(crate) mod rollback;
 pub(crate) mod trees;
+mod usage;

@@ -92,6 +92,14 @@ pub trait Driver: Send + Sync + 'static {
         None
     }
 
+    /// Puts new disks into the storage policy with this index, if the driver keeps them in the object store.
+    fn set_policy(&self, _policy: u16) {}
+
+    /// See [`Driver::set_policy`].
+    fn policy(&self) -> Option<u16> {
+        None
+    }
+
     /// Settles the disks in the object store that this process has open, and returns their keys in `volume_objects`.
     /// Leaves out those that fail or hang.
     async fn settle_open(&self) -> Vec<String> {

@@ -9,7 +9,7 @@ mod spares;
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -35,6 +35,8 @@ pub struct ObjectDriver {
     name: String,
     db: Database,
     chunks: Chunks,
+    /// The storage policy of new disks.
+    policy: OnceLock<u16>,
     /// Bytes that may be kept there.
     capacity: u64,
     /// Folder of the logs.
@@ -53,6 +55,7 @@ impl ObjectDriver {
             name,
             db,
             chunks,
+            policy: OnceLock::new(),
             capacity,
             logs,
             open: Mutex::default(),
@@ -119,6 +122,14 @@ impl Driver for ObjectDriver {
         Some(format!("object:{}", self.name))
     }
 
+    fn set_policy(&self, policy: u16) {
+        self.policy.get_or_init(|| policy);
+    }
+
+    fn policy(&self) -> Option<u16> {
+        self.policy.get().copied()
+    }
+
     async fn settle_open(&self) -> Vec<String> {
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         let open = self.open.lock().await.clone();
@@ -141,7 +152,7 @@ impl Driver for ObjectDriver {
         if self.manifest(&mut *self.db.read().await?, disk).await?.is_some() {
             return Ok(());
         }
-        self.replace(disk, Some(&self.chunks.blank(size, CHUNK).await?)).await
+        self.replace(disk, Some(&self.chunks.in_policy(self.policy()).blank(size, CHUNK).await?)).await
     }
 
     fn copies_aside(&self) -> bool {
@@ -187,7 +198,12 @@ impl Driver for ObjectDriver {
     }
 
     async fn keep_in_store(&self, disk: &Disk) -> Result<Option<Written>> {
-        self.editor(disk).await?.copy().await.map(Some)
+        let editor = self.editor(disk).await?;
+        // A backup that shared these chunks would stay on the volume's devices.
+        if editor.has_own_policy() {
+            return Ok(None);
+        }
+        editor.copy().await.map(Some)
     }
 
     async fn derive(&self, disk: &Disk, parent: &str, size: u64) -> Result<bool> {
@@ -210,7 +226,7 @@ impl Driver for ObjectDriver {
     }
 
     async fn room(&self) -> Result<Room> {
-        let free = self.capacity.saturating_sub(self.chunks.stored().await?);
+        let free = self.capacity.saturating_sub(self.chunks.in_policy(self.policy()).stored().await?);
         Ok(Room { total: self.capacity, free })
     }
 }

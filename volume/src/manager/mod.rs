@@ -122,6 +122,8 @@ pub struct Parts {
     has_exported: watch::Sender<bool>,
     /// See [`Volumes::set_store_free_space`]. It is `u64::MAX` until the first measurement.
     store_free_bytes: AtomicU64,
+    /// See [`Volumes::set_policy_free_space`].
+    policy_free_bytes: parking_lot::Mutex<std::collections::HashMap<u16, u64>>,
     /// See [`Volumes::set_store_protection`].
     store_protection: parking_lot::Mutex<(Survives, StoreRank)>,
 }
@@ -194,6 +196,7 @@ impl Volumes {
             is_isolated: watch::Sender::new(false),
             has_exported: watch::Sender::new(false),
             store_free_bytes: u64::MAX.into(),
+            policy_free_bytes: Default::default(),
             store_protection: Default::default(),
             settings,
             db,

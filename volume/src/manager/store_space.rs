@@ -23,6 +23,17 @@ impl Volumes {
         self.store_free_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Puts the new volumes of an `object` backend into the storage policy with this index. Call it once, before
+    /// [`Volumes::background`].
+    pub fn set_backend_policy(&self, backend: &str, policy: u16) {
+        self.backends.iter().filter(|it| it.name() == backend).for_each(|it| it.driver.set_policy(policy));
+    }
+
+    /// Like [`Volumes::set_store_free_space`], for the backends that have this policy.
+    pub fn set_policy_free_space(&self, policy: u16, bytes: u64) {
+        self.policy_free_bytes.lock().insert(policy, bytes);
+    }
+
     /// The IDs of this node's detached volumes whose last writes have not reached the object store.
     pub fn with_unstored_writes(&self) -> BoxFuture<'_, Result<Vec<String>>> {
         Box::pin(async move {
@@ -39,7 +50,11 @@ impl Volumes {
 
     /// The most free bytes that a back end can have, whatever its driver reports.
     pub(super) fn free_space_limit(&self, backend: &Backend) -> u64 {
-        if self.is_in_store(backend) { self.store_free_bytes.load(Ordering::Relaxed) } else { u64::MAX }
+        match backend.driver.policy() {
+            Some(policy) => self.policy_free_bytes.lock().get(&policy).copied().unwrap_or(u64::MAX),
+            None if self.is_in_store(backend) => self.store_free_bytes.load(Ordering::Relaxed),
+            None => u64::MAX,
+        }
     }
 
     fn is_in_store(&self, backend: &Backend) -> bool {
@@ -60,12 +75,15 @@ impl Volumes {
     }
 
     async fn store_backlogs(&self) -> Result<()> {
-        if self.active_exports().is_none() || self.store_free_bytes.load(Ordering::Relaxed) < MIN_FREE_BYTES {
+        if self.active_exports().is_none() {
             return Ok(());
         }
 
         let mut result = Ok(());
         for backend in self.backends.iter().filter(|backend| self.is_in_store(backend)) {
+            if self.free_space_limit(backend) < MIN_FREE_BYTES {
+                continue;
+            }
             for device in open_detached(backend).await? {
                 let settled = device.settle().await;
                 result = result.and(settled);

@@ -57,9 +57,12 @@ impl Backend {
             return Ok(None);
         }
         let (manifest, format) = (self.images()?.manifest(&image.id).await?, converted(&image.format)?);
-        Ok(manifest.map(|id| match format {
-            Some(format) => format!("{id} converted from {format}"),
-            None => id,
+        Ok(manifest.and_then(|id| match (format, self.driver.policy()) {
+            (Some(format), None) => Some(format!("{id} converted from {format}")),
+            (Some(format), Some(policy)) => Some(format!("{id} converted from {format} in policy {policy}")),
+            (None, None) => Some(id),
+            // The image itself is on other devices.
+            (None, Some(_)) => None,
         }))
     }
 

@@ -42,6 +42,7 @@ const TITLES: &[(&str, Text)] = &[
     ("local-state", t("Data depends on one data directory")),
     ("local-server-disks", t("Server disks are not replicated")),
     ("overloaded", t("A node was overloaded")),
+    ("device-unused", t("A device gets no data")),
     ("shared-disk", t("Replicas share a disk")),
     ("older-release", t("A node runs an older release")),
     ("recovery-kit", t("A recovery kit is needed")),

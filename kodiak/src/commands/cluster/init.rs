@@ -103,6 +103,7 @@ fn create(arguments: Init) -> Result<()> {
     let lock = data::lock(&folder)?.context("another process is using the data directory")?;
     let (cluster, slots) = (ClusterId::random(), machine.slots());
     let devices = set_up_devices(&home, cluster, &node, &slots)?;
+    machine.record_classes()?;
     data::make_placement_key(&folder)?;
     let ring = RingBuilder::new(part_power, 1.0, min_part_hours, u64::from(cluster.0[0]))?;
     let protection = erasure.map_or(Protection::Replicated, Protection::Erasure);

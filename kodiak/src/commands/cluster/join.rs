@@ -164,6 +164,7 @@ fn join(arguments: Join) -> Result<Roles> {
              without them, or run `kodiak database migrate` on the node that has the control plane"
         );
         settings.check().with_context(|| format!("cannot join with --roles {}", settings.roles))?;
+        machine.record_classes()?;
         new_slots.iter().try_for_each(|slot| anyhow::Ok(disks.set_up(slot).map(drop)?))
     };
     configure().map_err(|error| match withdraw(&token, &welcome, &key, &node) {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kodiak_cluster::disk::Slot;
+use kodiak_node::classes::proposed::{self, ClassOptions};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::{ClusterSettings, Settings, units};
 use kodiak_node::layout::initial;
@@ -45,6 +46,8 @@ pub struct MachineArguments {
     /// Directory for the devices' indexes, such as on an SSD. Default: each on its device.
     #[arg(long, value_name = "PATH")]
     index: Option<PathBuf>,
+    #[command(flatten)]
+    classes: ClassOptions,
 }
 
 impl MachineArguments {
@@ -66,6 +69,7 @@ impl MachineArguments {
             devices: Some(1),
             device,
             index: None,
+            classes: ClassOptions::default(),
         }
     }
 
@@ -87,6 +91,7 @@ impl MachineArguments {
             folder.display()
         );
         ensure!(self.devices != Some(0), "--devices must be at least 1");
+        self.classes.check(&self.device)?;
         let cluster_listen = reachable("--cluster-listen", &self.cluster_listen)?;
         ensure!(
             !cluster_listen.ip().is_unspecified(),
@@ -103,6 +108,7 @@ impl MachineArguments {
             region: self.region,
             devices: initial::devices(&folder, &self.device, self.devices.unwrap_or(3))?,
             index: initial::index(self.index.as_deref(), &self.device)?,
+            classes: self.classes,
             folder,
         })
     }
@@ -136,6 +142,7 @@ pub struct NewMachine {
     /// Relative paths are relative to `folder`.
     pub devices: Vec<DeviceSettings>,
     index: Option<IndexSettings>,
+    classes: ClassOptions,
 }
 
 impl NewMachine {
@@ -145,6 +152,14 @@ impl NewMachine {
             device: device.name.clone(),
         };
         self.devices.iter().map(slot).collect()
+    }
+
+    /// Keeps the classes of `--class` until the devices enter a cluster map that has classes.
+    pub fn record_classes(&self) -> Result<()> {
+        let key = self.folder.join(data::PLACEMENT_KEY);
+        self.slots()
+            .iter()
+            .try_for_each(|slot| proposed::record(&key, &slot.device, self.classes.of(&slot.path)))
     }
 
     /// Its configuration, without users or services.

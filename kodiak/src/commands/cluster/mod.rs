@@ -1,5 +1,6 @@
 //! `kodiak cluster`: makes machines a cluster, and looks at it.
 
+mod class;
 mod convert;
 pub mod dispersion;
 mod init;
@@ -47,6 +48,9 @@ pub enum ClusterCommand {
     /// List, add and change storage policies.
     #[command(subcommand)]
     Policy(policy::PolicyCommand),
+    /// Keep metadata and policies on classes of devices, such as SSDs and hard disks.
+    #[command(subcommand)]
+    Class(class::ClassCommand),
     /// Increase the replica count of accounts, containers and objects.
     #[command(after_help = replicas::EXAMPLES)]
     SetReplicas(replicas::SetReplicas),
@@ -74,6 +78,7 @@ pub fn run(command: ClusterCommand) -> Result<()> {
         ClusterCommand::Token(arguments) => token::run(arguments),
         ClusterCommand::Join(arguments) => join::run(arguments),
         ClusterCommand::Start(arguments) => start::run(arguments),
+        ClusterCommand::Class(command) => class::run(command),
         ClusterCommand::Policy(command) => policy::run(command),
         ClusterCommand::IncreasePartPower(arguments) => power::run(arguments),
         ClusterCommand::Rebalance(arguments) => rebalance::run(arguments),

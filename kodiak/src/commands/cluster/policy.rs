@@ -68,6 +68,9 @@ pub struct Add {
     /// Erasure code as DATA+PARITY fragments, such as 4+2. Small objects are replicated instead.
     #[arg(long)]
     erasure: Option<ErasureCode>,
+    /// Keep the policy on the devices of this class. Default: on all devices.
+    #[arg(long)]
+    class: Option<String>,
     /// Behavior when an object's devices have no quorum: `strict` fails the request; `available` uses handoff
     /// devices, with weaker consistency. Cannot be changed later.
     #[arg(long, default_value = "strict", value_parser = mode)]
@@ -192,7 +195,8 @@ fn describe(map: &Listing, index: usize) -> Result<String> {
         (false, false) => "",
     };
     let mode = if policy.mode == Mode::Available { ", available" } else { "" };
-    Ok(format!("{index:2} {:16} {kept}{mode}{mark}", policy.name))
+    let class = policy.ring.ring()?.classes().limit().map(|class| format!(" on {class}")).unwrap_or_default();
+    Ok(format!("{index:2} {:16} {kept}{class}{mode}{mark}", policy.name))
 }
 
 fn describe_json(map: &Listing, index: usize) -> Result<Value> {
@@ -205,16 +209,17 @@ fn describe_json(map: &Listing, index: usize) -> Result<Value> {
     Ok(json!({
         "index": index, "name": policy.name, "default": default, "deprecated": deprecated, "erasure": erasure,
         "replicas": replicas(policy)?, "wanted_replicas": policy.replicas,
-        "mode": policy.mode,
+        "mode": policy.mode, "class": policy.ring.ring()?.classes().limit(),
     }))
 }
 
 fn add(arguments: Add) -> Result<()> {
-    let Add { name, replicas, erasure, mode, default, part_power, force, data } = arguments;
+    let Add { name, replicas, erasure, class, mode, default, part_power, force, data } = arguments;
+    kodiak_storage_api::check_policy_name(&name).map_err(anyhow::Error::msg)?;
     let protection = erasure.map_or(Protection::Replicated, Protection::Erasure);
     let new =
         NewPolicy { name, protection, replicas: replicas.unwrap_or_default(), part_power, default, mode };
-    protect::add_policy(&data.unwrap_or_else(data::default_folder), new, force)?;
+    protect::add_policy(&data.unwrap_or_else(data::default_folder), new, class.as_deref(), force)?;
     if replicas.is_some_and(|replicas| replicas < 3) && mode == Mode::Strict {
         say!(
             "Writes need all devices of their partition. To keep writing while one is down, use at least 3 replicas."

@@ -1,12 +1,13 @@
 //! Adds a storage policy, and makes the store's own data as safe as it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use kodiak_cluster::change::{self, ReplicaCount};
 use kodiak_cluster::{Change, NewPolicy};
+use kodiak_node::classes::{self, review::Review};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::health;
@@ -15,7 +16,7 @@ use kodiak_node::object_plane::devices::DeviceChange;
 use kodiak_node::object_plane::placement;
 use kodiak_node::operator::Operator;
 use kodiak_node::output::{complain, say};
-use kodiak_storage_api::{Placement, Policy, Protection};
+use kodiak_storage_api::{Placement, Policy, PolicyIndex, Protection};
 
 use super::{policy, replicas, seconds};
 use crate::commands::device::change_running;
@@ -24,9 +25,16 @@ use crate::commands::node::watch_hint;
 /// A bound on the ring changes that a forecast follows.
 const MAX_STEPS: usize = 64;
 
-pub fn add_policy(folder: &Path, new: NewPolicy, force: bool) -> Result<()> {
+pub fn add_policy(folder: &Path, mut new: NewPolicy, class: Option<&str>, force: bool) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let (before, name) = (placement::placement(&settings)?, new.name.clone());
+    if let Some(class) = class {
+        ensure!(
+            classes::assigned(&before).values().any(|it| *it == class),
+            "no device has the class {class}. Assign classes with `kodiak cluster class set` first"
+        );
+        new = new.on_class(class);
+    }
     let needed = new.protection.equivalent_replicas(new.replicas.into());
     let contents = local::ask::<Contents>(&settings, &Request::Contents)?;
     let nodes = BTreeSet::from_iter(before.containers.devices().map(|device| &device.node)).len();
@@ -96,11 +104,28 @@ pub fn check_raise(
     let is_growing =
         storing < nodes.len() && Operator::open(folder)?.map().members.iter().any(|it| !it.has_started());
     match local::ask::<Contents>(&settings, &Request::Contents)? {
+        Some(_) if !force && !is_growing && placement.has_classes() => {
+            check_class_space(folder, replicas, is_selected)
+        }
         Some(contents) if !force && !is_growing => {
             check_space(&contents, policy, replicas.min(policy.ring.devices().count()))
         }
         _ => Ok(()),
     }
+}
+
+/// The free space of the whole node says nothing about that of one class.
+fn check_class_space(folder: &Path, replicas: usize, is_selected: impl Fn(&Policy) -> bool) -> Result<()> {
+    let review = Review::gather(folder)?;
+    let mut incoming = BTreeMap::new();
+    for (policy, index) in review.placement.objects.iter().zip(0..) {
+        if policy.protection == Protection::Replicated && is_selected(policy) {
+            for (device, bytes) in review.incoming_replicas(PolicyIndex(index), replicas) {
+                *incoming.entry(device).or_default() += bytes;
+            }
+        }
+    }
+    review.check_space(&incoming)
 }
 
 /// Assumes the worst: that the policy holds everything on this node.

@@ -39,6 +39,7 @@ pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     }
     if let Some(volume) = &settings.volume {
         findings.record(kodiak_volume::policy(&volume.policy).context("[volume.policy]"));
+        findings.record(kodiak_node::control_plane::volume::backend_policies(settings));
     }
     if let Some(network) = &settings.network {
         findings.record(network.check().map_err(explain).context("[network]"));

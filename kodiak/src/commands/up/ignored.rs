@@ -12,7 +12,7 @@ use kodiak_node::config::roles::Role;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::control_plane::descriptor::SERVICES;
 use kodiak_node::object_plane::placement;
-use kodiak_storage_api::Protection;
+use kodiak_storage_api::{Placement, Protection};
 
 use super::Up;
 
@@ -37,11 +37,14 @@ pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<St
         }
     }
     let is_same = |one: &Path, other: &Path| data::resolve(one) == data::resolve(other);
+    let index_paths =
+        || settings.index.iter().flat_map(|index| index.path.iter().chain(index.devices.values()));
     for path in arguments
         .storage
         .device
         .iter()
         .filter(|path| !settings.storage.devices.iter().any(|it| is_same(&it.path, path)))
+        .filter(|path| !index_paths().any(|it| is_same(it, path)))
     {
         warnings.push(format!(
             "--device {} has no effect after the first start. See `kodiak device add --help`",
@@ -49,10 +52,7 @@ pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<St
         ));
     }
     if let Some(code) = arguments.storage.erasure
-        && placement::placement(settings)?
-            .objects
-            .first()
-            .is_none_or(|it| it.protection != Protection::Erasure(code))
+        && !was_created_with(&placement::placement(settings)?, Protection::Erasure(code))
     {
         warnings.push(format!(
             "--erasure {code} has no effect after the first start. See `kodiak cluster policy add --help`"
@@ -72,7 +72,29 @@ pub fn first_start_options(arguments: &Up, settings: &Settings) -> Result<Vec<St
                 .push("--services has no effect after the first start. See `kodiak enable --help`".into());
         }
     }
+    warnings.extend(classes(arguments, settings)?);
     Ok(warnings)
+}
+
+/// With mixed disks, the first start gives the protection to the second policy.
+fn was_created_with(placement: &Placement, protection: Protection) -> bool {
+    let initial = if placement.has_classes() { 2 } else { 1 };
+    placement.objects.iter().take(initial).any(|policy| policy.protection == protection)
+}
+
+fn classes(arguments: &Up, settings: &Settings) -> Result<Option<String>> {
+    let given = &arguments.storage.classes;
+    if given.class.is_empty() {
+        return Ok(None);
+    }
+    let placement = placement::placement(settings)?;
+    let assigned = kodiak_node::classes::assigned(&placement);
+    let differs = settings.storage.devices.iter().any(|device| {
+        let own = assigned.get(&(settings.cluster.node.as_str(), device.name.as_str()));
+        given.of(&device.path).is_some_and(|class| own != Some(&class))
+    });
+    Ok(differs
+        .then(|| "--class has no effect after the first start. See `kodiak cluster class set --help`".into()))
 }
 
 /// The address options of listeners that this node does not have, or that `running` has bound elsewhere.

@@ -5,7 +5,7 @@ use std::fmt;
 use bytesize::ByteSize;
 use kodiak_dashboard::status::Assessment;
 
-use super::{Count, Health, Repair, Space, Summary, used_percent};
+use super::{Class, Count, Health, Repair, Space, Summary, used_percent};
 use crate::health::Transfers;
 use crate::health::margin::{Margin, Margins};
 use crate::layout::count;
@@ -38,9 +38,23 @@ impl fmt::Display for Space {
         let used = used_percent(self.size_bytes, self.available_bytes);
         let (size, free) = (ByteSize(self.size_bytes), ByteSize(self.available_bytes));
         write!(f, "{used}% used, {free} free of {size}; the fullest disk has {}%", self.fullest_percent)?;
-        match self.reclaimable_bytes {
+        match self.reclaimable_bytes.unwrap_or(0) {
             0 => Ok(()),
             bytes => write!(f, "; {} of deleted data is being freed", ByteSize(bytes)),
+        }
+    }
+}
+
+impl fmt::Display for Class {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let metadata = self.metadata.then_some("metadata");
+        let users: Vec<&str> = metadata.into_iter().chain(self.policies.iter().map(String::as_str)).collect();
+        let users = if users.is_empty() { "unused".to_owned() } else { users.join(", ") };
+        let devices = count(self.devices.total, "device");
+        write!(f, "{} ({users}): {} of {devices} up, {}.", self.name, self.devices.up, self.space)?;
+        match &self.may_fail {
+            Some(margins) => write!(f, " May fail: {}.", tolerance(&margins.of_disks())),
+            None => Ok(()),
         }
     }
 }
@@ -82,6 +96,7 @@ impl Summary {
             }
             let pending = if objects.check_pending { "; a check is pending" } else { "" };
             lines.extend(self.policies.iter().map(|policy| ("Policy", policy.to_string())));
+            lines.extend(self.classes.iter().map(|class| ("Class", class.to_string())));
             lines.extend([
                 ("May fail", may_fail),
                 ("Space", space.to_string()),

@@ -2,6 +2,7 @@
 //!
 //! Files change before the node does, in an order in which a start after a crash accepts them.
 
+mod classes;
 pub mod configuration;
 mod policies;
 pub mod probe;
@@ -13,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use kodiak_cluster::change::ReplicaCount;
+use kodiak_cluster::change::{ClassChange, ReplicaCount};
 use kodiak_cluster::disk::Slot;
 use kodiak_cluster::{MemberDevice, NewPolicy};
 use kodiak_proxy::store::{Placement, Store};
@@ -28,6 +29,7 @@ use super::member::{self, Serving};
 use super::placement::placement;
 use super::ring_files::{self, RingFile};
 use super::{assignments, fenced, standalone};
+use crate::classes::proposed;
 use crate::config::data;
 use crate::config::roles::Role;
 use crate::config::running::ring_digest;
@@ -55,6 +57,7 @@ pub enum DeviceChange {
     Accept(String),
     AddPolicy(NewPolicy),
     SetReplicas(ReplicaCount),
+    SetClasses(ClassChange),
 }
 
 /// What reports need to know of the devices, without touching a disk.
@@ -211,6 +214,7 @@ impl Devices<'_> {
             DeviceChange::Remove { name, force } => self.remove(current, folder, name, force).await,
             DeviceChange::Accept(name) => self.accept(name).await.map(|()| 0),
             DeviceChange::AddPolicy(new) => self.add_policy(current, folder, new).await,
+            DeviceChange::SetClasses(change) => self.set_classes(current, change).await,
             DeviceChange::SetReplicas(count) => self.set_replicas(current, count).await,
         }
     }
@@ -290,6 +294,13 @@ impl Devices<'_> {
         let (node, name) = (self.sources.node.clone(), device.name.clone());
         current.settings.storage.devices.retain(|other| other.name != name);
         current.settings.storage.devices.push(device.clone());
+        if let Some(membership) = &self.sources.membership {
+            let own = slot(&device);
+            membership.propose_class(
+                &name,
+                current.with(move |settings| proposed::of_device(settings, &own)).await?,
+            );
+        }
         let open = move |settings: &Settings| {
             let (mut disks, own) = (standalone::disks(settings)?, slot(&device));
             if settings.cluster.folder.is_none() {

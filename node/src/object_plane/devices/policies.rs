@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use kodiak_cluster::NewPolicy;
 use kodiak_cluster::change::ReplicaCount;
-use kodiak_ring::{NewDevice, RingBuilder};
+use kodiak_ring::RingBuilder;
 use kodiak_storage_api::{Placement, Policy, Protection, check_policy_name};
 use toml_edit::{Item, value};
 
 use super::{Current, Devices};
+use crate::classes::METADATA_RINGS;
 use crate::config::data;
 use crate::config::layers::{Layers, POLICY_KEYS};
 use crate::config::settings::Settings;
-use crate::object_plane::placement::placement;
 use crate::object_plane::ring_files::{self, RingFile};
 
 /// The limits of a cluster, which this node may become.
@@ -29,8 +29,9 @@ impl Devices<'_> {
         folder: PathBuf,
         new: NewPolicy,
     ) -> Result<usize> {
+        let (new, class) = new.split_class();
         let (own, asked) = (folder.clone(), new.clone());
-        let file = current.with(move |settings| new_ring(&own, settings, &asked)).await?;
+        let file = current.with(move |settings| new_ring(&own, settings, &asked, class.as_deref())).await?;
         let needed = new.protection.equivalent_replicas(file.ring.replicas() as usize);
         if let waiting @ 1.. = self.grow(current, needed, [0].into()).await? {
             return Ok(waiting);
@@ -99,7 +100,7 @@ fn selected(placement: &Placement, count: &ReplicaCount) -> Result<BTreeSet<usiz
 }
 
 /// Checks the policy, and builds its ring from the devices of the first. Changes nothing.
-fn new_ring(folder: &Path, settings: &Settings, new: &NewPolicy) -> Result<RingFile> {
+fn new_ring(folder: &Path, settings: &Settings, new: &NewPolicy, class: Option<&str>) -> Result<RingFile> {
     let (name, names) = (&new.name, &settings.proxy.swift.policies);
     check_policy_name(name).map_err(anyhow::Error::msg)?;
     ensure!(
@@ -115,23 +116,23 @@ fn new_ring(folder: &Path, settings: &Settings, new: &NewPolicy) -> Result<RingF
         replicas > 0 && usize::from(new.replicas) <= MAX_REPLICAS,
         "a policy must have 1 to {MAX_REPLICAS} replicas"
     );
-    let first = placement(settings)?.objects.swap_remove(0).ring;
-    let devices = first.devices().filter(|device| device.weight > 0.0).count();
-    ensure!(
-        replicas <= devices,
-        "policy {name} needs {replicas} devices, but this node has {devices}. See `kodiak device add`"
-    );
+    let first = ring_files::load(settings)?.swap_remove(METADATA_RINGS.end).ring;
     let mut ring = RingBuilder::new(
         new.part_power.unwrap_or(first.part_power()),
         replicas as f64,
         0,
         names.len() as u64 + 2,
     )?;
-    for device in first.devices() {
-        ring.add_device(
-            NewDevice::new(device.region, device.zone, &device.node, &device.name).weight(device.weight),
-        )?;
+    ring.add_devices_of(&first)?;
+    if class.is_some() {
+        ring.limit_to_class(class)?;
     }
+    let devices = ring.usable_devices().count();
+    ensure!(
+        replicas <= devices,
+        "policy {name} needs {replicas} devices{}, but this node has {devices}. See `kodiak device add`",
+        RingFile::class_words(&ring)
+    );
     ring.rebalance(0)?;
     Policy { mode: new.mode, ..Policy::new(ring.ring()?, new.protection) }.check()?;
     let mut paths =

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kodiak_storage_api::fair::{FairSemaphore, Flow};
-use kodiak_storage_api::{BlockWrite, Health, NodeError, ObjectPath, Replica};
+use kodiak_storage_api::{BlockWrite, Health, NodeError, ObjectPath, Replica, Tree};
 use tokio::time::timeout;
 
 use super::Fragments;
@@ -121,7 +121,7 @@ impl Fragments {
             };
             for fragment in unplaced {
                 if let Some(spare) =
-                    self.take_spare(spares.get_or_insert_with(|| self.handoffs()), &slots, fragment)
+                    self.take_spare(spares.get_or_insert_with(|| self.spares()), &slots, fragment)
                 {
                     slots[fragment].attempts.push(spare.clone());
                     pending.push(send((fragment, spare)));
@@ -188,6 +188,12 @@ impl Fragments {
         tokio::task::spawn_blocking(encode_with_permit)
             .await
             .map_err(|error| StoreError::Unavailable(error.to_string()))?
+    }
+
+    /// The handoffs that may take a fragment.
+    fn spares(&self) -> Vec<Replica> {
+        let seats = self.map.write_seats(Tree::Blocks(self.key.policy), self.key.place).into_iter().flatten();
+        seats.filter(|seat| !seat.primary).map(|seat| seat.replica).collect()
     }
 
     /// Picks the handoff whose node has the fewest fragments. Only a primary that is down justifies a worse spread.

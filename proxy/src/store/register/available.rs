@@ -213,7 +213,13 @@ impl Register<'_> {
     /// The newest version, if every device that may have one answers: what it does not name, no record names.
     pub(in crate::store) async fn read_everywhere(&self) -> Result<Option<StoredVersion>, StoreError> {
         let mut newest: Option<StoredVersion> = None;
-        for replica in &self.seats {
+        let tree = kodiak_storage_api::Tree::Objects(self.key.policy);
+        let holders: Vec<&Replica> = match self.map.class(tree)? {
+            // A handoff from before the ring got its class is none of the seats.
+            Some(_) => self.map.devices(tree)?.collect(),
+            None => self.seats.iter().collect(),
+        };
+        for replica in holders {
             let stored = replica.node.read_object(replica.device, self.key, false).await?;
             newest = [newest, stored].into_iter().flatten().max_by_key(|stored| stored.stamp.ballot);
         }

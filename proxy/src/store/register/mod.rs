@@ -157,13 +157,13 @@ impl<'s> Register<'s> {
         // The same device first: an entry in another device's log is lost when either of the two fails.
         let mut paired: Vec<_> = replicas.iter().map(|replica| take(replica, Replica::is)).collect();
         // After a crash, one dead disk then blocks the listings of its whole node, which must cost only one replica.
-        for (pair, replica) in paired.iter_mut().zip(&replicas).filter(|_| !map.containers_share_nodes()) {
+        for (pair, replica) in paired.iter_mut().zip(&replicas).filter(|_| !map.listings_need_own_log()) {
             *pair = pair.or_else(|| take(replica, Replica::shares_node));
         }
         // The maps of listings are registers whatever their policy says.
         let available = map.mode(policy)? == Mode::Available && !shards::is_own(path.account());
         let seats = |tree, place| match available {
-            true => Ok(map.near_seats(tree, place)?.into_iter().map(|seat| seat.replica).collect()),
+            true => Ok(map.write_seats(tree, place)?.into_iter().map(|seat| seat.replica).collect()),
             false => Ok::<Vec<Replica>, NodeError>(Vec::new()),
         };
         let (own, container_seats) =

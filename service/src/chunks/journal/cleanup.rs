@@ -38,8 +38,18 @@ impl Chunks {
     }
 
     async fn delete_ring(&self, id: String) -> Result<()> {
-        let (objects, prefix, mut after) = (self.objects(OWN)?, self.ring_prefix(&id), String::new());
-        objects.delete(&self.lease_name(&id)).await?;
+        // Its manifest may be gone, and only that knew the store.
+        for store in [OWN.to_owned()].into_iter().chain(self.policy_stores().await?) {
+            self.delete_ring_objects(&id, &store).await?;
+        }
+        let mut db = self.0.db.write().await?;
+        execute(&mut db, "DELETE FROM journal_rings WHERE id = $1", values![id]).await?;
+        Ok(db.commit().await?)
+    }
+
+    async fn delete_ring_objects(&self, id: &str, store: &str) -> Result<()> {
+        let (objects, prefix, mut after) = (&self.objects(store)?, self.ring_prefix(id), String::new());
+        objects.delete(&self.lease_name(id)).await?;
         loop {
             let names = objects.list(&prefix, &after, PAGE).await?;
             let Some(last) = names.last() else { break };
@@ -47,8 +57,6 @@ impl Chunks {
             let deleted = stream::iter(names).map(|name| async move { objects.delete(&name).await });
             deleted.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
         }
-        let mut db = self.0.db.write().await?;
-        execute(&mut db, "DELETE FROM journal_rings WHERE id = $1", values![id]).await?;
-        Ok(db.commit().await?)
+        Ok(())
     }
 }

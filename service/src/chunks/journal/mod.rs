@@ -121,7 +121,7 @@ impl Journal {
                 let Some(batch) = ring.batch(*durable, pending) else { return Ok(false) };
                 (ring.id.clone(), batch)
             };
-            let objects = self.chunks.objects(OWN)?;
+            let objects = &self.chunks.home_objects()?;
             let put = |(number, bytes): (u64, Bytes)| {
                 let name = self.chunks.entry_name(&id, number);
                 async move { objects.put(&name, bytes).await }
@@ -140,7 +140,7 @@ impl Journal {
     /// Fails if `id` is the current ring and has lost its lease.
     async fn confirm(&self, id: &str) -> Result<()> {
         let asked = Instant::now();
-        let lease = self.chunks.objects(OWN)?.get(&self.chunks.lease_name(id), 0..0).await;
+        let lease = self.chunks.home_objects()?.get(&self.chunks.lease_name(id), 0..0).await;
         let mut state = self.state.lock();
         match lease {
             Ok(_) => state.confirmed = Some(asked),
@@ -187,7 +187,7 @@ impl Journal {
         };
         if is_due && self.chunks.supports_journals().await {
             let id = Uuid::new_v4().simple().to_string();
-            self.chunks.objects(OWN)?.put(&self.chunks.lease_name(&id), Bytes::new()).await?;
+            self.chunks.home_objects()?.put(&self.chunks.lease_name(&id), Bytes::new()).await?;
             self.state.lock().spare = Some(id);
         }
         Ok(())
@@ -227,7 +227,8 @@ impl Journal {
 impl Chunks {
     /// See [`Objects::supports_journals`](crate::objects::Objects::supports_journals).
     pub async fn supports_journals(&self) -> bool {
-        !self.0.has_older_release.load(Ordering::Relaxed) && self.0.stores[OWN].supports_journals().await
+        let Ok(objects) = self.home_objects() else { return false };
+        !self.0.has_older_release.load(Ordering::Relaxed) && objects.supports_journals().await
     }
 
     /// Holds journals back while a release without them uses the database. The store does not notice a node's downgrade.

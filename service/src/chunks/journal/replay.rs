@@ -4,8 +4,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use super::ring::Entry;
+use crate::chunks::Chunks;
 use crate::chunks::changes::Change;
-use crate::chunks::{Chunks, OWN};
 use crate::error::{Error, Result};
 
 /// Entries that are read at once.
@@ -47,7 +47,7 @@ impl Position {
         apply: impl Fn(Change) -> Result<()>,
     ) -> Result<Option<Position>> {
         for (ring, _) in &self.rings {
-            chunks.objects(OWN)?.delete(&chunks.lease_name(ring)).await?;
+            chunks.home_objects()?.delete(&chunks.lease_name(ring)).await?;
         }
         self.read(chunks, false, apply).await
     }
@@ -82,7 +82,7 @@ impl Position {
 /// `None` if the slot is empty or holds another entry.
 async fn read(chunks: &Chunks, ring: &str, number: u64, is_live: bool) -> Result<Option<Entry>> {
     let name = chunks.entry_name(ring, number);
-    let bytes = match chunks.objects(OWN)?.get(&name, 0..u64::MAX).await {
+    let bytes = match chunks.home_objects()?.get(&name, 0..u64::MAX).await {
         Err(Error::NotFound { .. }) => return Ok(None),
         bytes => bytes?,
     };

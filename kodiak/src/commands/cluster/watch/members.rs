@@ -103,10 +103,11 @@ fn add_member(
 
 fn add_rings(seen: &mut Observation, map: &ClusterMap) -> Result<()> {
     seen.deferred = change::unsettled(map)? as u64;
-    let devices = map.active().flat_map(|member| &member.devices).filter(|device| device.weight > 0).count();
     let mut rest = 0;
     for (name, file, wanted) in map.rings() {
-        rest = rest.max(file.builder()?.min_part_hours());
+        let ring = file.builder()?;
+        let devices = ring.usable_devices().count();
+        rest = rest.max(ring.min_part_hours());
         if devices < usize::from(wanted) {
             seen.warnings.push(format!(
                 "the {name} ring has fewer than its {wanted} replicas, because the device count is {devices}. \

@@ -61,7 +61,7 @@ pub fn observe(folder: &Path, settings: &Settings) -> Result<Observation> {
     Ok(seen)
 }
 
-/// A standalone node does not rebalance by itself.
+/// A standalone node does not rebalance by itself, except to move data to its class.
 fn add_rings(seen: &mut Observation, settings: &Settings) -> Result<()> {
     let cluster = &settings.cluster;
     for path in cluster.account_ring.iter().chain(&cluster.container_ring).chain(&cluster.object_rings) {
@@ -73,7 +73,9 @@ fn add_rings(seen: &mut Observation, settings: &Settings) -> Result<()> {
         let placed: usize = loads.iter().map(|load| load.partitions).sum();
         let lacks_replicas = (placed as f64) < (ring.replicas() * ring.partitions() as f64).floor();
         let remedy = format!("Run `kodiak ring rebalance {file}` and restart the node");
-        if is_draining || lacks_replicas {
+        if let moves @ 1.. = ring.ring().map_or(0, |ring| ring.outside_class()) {
+            seen.deferred += moves as u64;
+        } else if is_draining || lacks_replicas {
             seen.deferred += unsettled as u64;
             seen.waiting_for.push(format!("{file} has moves that are not assigned yet. {remedy}"));
         } else if unsettled > 0 {

@@ -1,0 +1,234 @@
+//! `kodiak cluster class`.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use bytesize::ByteSize;
+use clap::{Args, Subcommand};
+use kodiak_cluster::change::ClassChange;
+use kodiak_node::classes::review::Review;
+use kodiak_node::classes::{self, METADATA_RINGS, parse_assignment};
+use kodiak_node::config::data;
+use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::operator::Operator;
+use kodiak_node::output::say;
+use kodiak_node::{health, local};
+use kodiak_ring::{ANY_CLASS, Ring};
+use kodiak_storage_api::Placement;
+use serde_json::json;
+
+use crate::commands::device::change_running;
+use crate::commands::node::watch_hint;
+
+const LIST: &str = "Example: kodiak cluster class list --data /srv/kodiak";
+const SET: &str = "Examples:
+  kodiak cluster class set --metadata ssd --policy Policy-0=hdd --dry-run
+  kodiak cluster class set --device n2/d1=ssd      correct what the kernel reports
+  kodiak cluster class set --policy Policy-0=any   use all devices again
+Devices that have no class yet get the one that `class list` proposes. Data moves one replica at a time, and is served
+meanwhile. A change is refused if it would not fit, or if any policy would survive fewer failures.";
+const CLEAR: &str = "Example: kodiak cluster class clear --data /srv/kodiak
+Version 0.3.0 cannot read rings with classes, so run this before a downgrade.";
+
+/// See `kodiak cluster class --help`.
+#[derive(Subcommand, Debug)]
+pub enum ClassCommand {
+    /// Show the class of each device, of the metadata and of each policy.
+    #[command(after_help = LIST)]
+    List(List),
+    /// Assign classes, and move the data to them.
+    #[command(after_help = SET)]
+    Set(Set),
+    /// Remove all classes, and spread the data over all devices.
+    #[command(after_help = CLEAR)]
+    Clear(Common),
+}
+
+/// See [`ClassCommand::List`].
+#[derive(Args, Debug)]
+pub struct List {
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+}
+
+/// See [`ClassCommand::Set`].
+#[derive(Args, Debug)]
+pub struct Set {
+    /// Class of a device. NODE defaults to this node. Repeatable.
+    #[arg(long, value_name = "[NODE/]NAME=CLASS", value_parser = parse_assignment, num_args = 1..)]
+    device: Vec<(String, String)>,
+    /// Class for accounts, buckets and listings, or `any`.
+    #[arg(long, value_name = "CLASS")]
+    metadata: Option<String>,
+    /// Class for a storage policy, or `any`. Repeatable.
+    #[arg(long, value_name = "NAME=CLASS", value_parser = parse_assignment)]
+    policy: Vec<(String, String)>,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// The options of the commands that move data.
+#[derive(Args, Debug)]
+pub struct Common {
+    /// Check the change and show its result, but do not make it.
+    #[arg(long)]
+    dry_run: bool,
+    /// Skip the check of free space, which needs every node and device to be up and backfilled.
+    #[arg(long)]
+    force: bool,
+    /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+}
+
+/// Runs the command.
+pub fn run(command: ClassCommand) -> Result<()> {
+    match command {
+        ClassCommand::List(arguments) => list(arguments),
+        ClassCommand::Set(arguments) => change(&arguments.common, |review| assignment(review, &arguments)),
+        ClassCommand::Clear(common) => change(&common, removal),
+    }
+}
+
+/// By node and name.
+fn devices(placement: &Placement) -> BTreeSet<(&str, &str)> {
+    placement.rings().flat_map(Ring::devices).map(|it| (it.node.as_str(), it.name.as_str())).collect()
+}
+
+fn list(arguments: List) -> Result<()> {
+    let review = Review::gather(&arguments.data.unwrap_or_else(data::default_folder))?;
+    let placement = &review.placement;
+    if !arguments.json {
+        show(&review, placement);
+        return Ok(());
+    }
+
+    let assigned = classes::assigned(placement);
+    let devices = devices(placement).into_iter().map(|(node, name)| {
+        let class = assigned.get(&(node, name));
+        json!({ "node": node, "name": name, "class": class, "proposed": review.proposed_class(node, name) })
+    });
+    let policies =
+        placement.objects.iter().map(|it| json!({ "name": it.name, "class": it.ring.classes().limit() }));
+    let listing = json!({
+        "devices": Vec::from_iter(devices),
+        "metadata": placement.containers.classes().limit(),
+        "policies": Vec::from_iter(policies),
+    });
+    say!("{listing:#}");
+    Ok(())
+}
+
+fn show(review: &Review, placement: &Placement) {
+    let line = |subject: String, class: &str| say!("{subject:24} {class}");
+    let assigned = classes::assigned(placement);
+    for (node, name) in devices(placement) {
+        let class = match (assigned.get(&(node, name)), review.proposed_class(node, name)) {
+            (Some(class), _) => (*class).to_owned(),
+            (None, Some(proposed)) => format!("none (proposed: {proposed})"),
+            (None, None) => "none".to_owned(),
+        };
+        line(format!("Device {node}/{name}"), &class);
+    }
+    line("Metadata".to_owned(), placement.containers.classes().limit().unwrap_or(ANY_CLASS));
+    for policy in &placement.objects {
+        line(format!("Policy {}", policy.name), policy.ring.classes().limit().unwrap_or(ANY_CLASS));
+    }
+}
+
+/// It names every device, so that repeating an interrupted command makes all ring files agree.
+fn assignment(review: &Review, arguments: &Set) -> Result<ClassChange> {
+    let placement = &review.placement;
+    let known = devices(placement);
+    let mut assigned = classes::assigned(placement);
+    let mut named = BTreeSet::new();
+    for (name, class) in &arguments.device {
+        kodiak_ring::check_class(class)?;
+        let device = name.split_once('/').unwrap_or((&review.settings.cluster.node, name));
+        ensure!(known.contains(&device), "there is no device {name}; `kodiak cluster class list` lists them");
+        ensure!(named.insert(device), "--device names {name} twice");
+        assigned.insert(device, class);
+    }
+
+    let mut change = ClassChange::default();
+    for (node, name) in known {
+        let class = assigned.get(&(node, name)).copied().or_else(|| review.proposed_class(node, name));
+        let class = class.with_context(|| {
+            format!("the kind of device {name} of node {node} is unknown. Add --device {node}/{name}=CLASS")
+        })?;
+        change.devices.entry(node.to_owned()).or_default().insert(name.to_owned(), Some(class.to_owned()));
+    }
+
+    let limit = |class: &str| (class != ANY_CLASS).then(|| class.to_owned());
+    if let Some(class) = &arguments.metadata {
+        change.rings.extend(METADATA_RINGS.map(|position| (position, limit(class))));
+    }
+    for (name, class) in &arguments.policy {
+        let index = placement.objects.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
+        let index = index.with_context(|| {
+            format!("there is no policy {name:?}; `kodiak cluster policy list` lists them")
+        })?;
+        let earlier = change.rings.insert(METADATA_RINGS.end + index, limit(class));
+        ensure!(earlier.is_none(), "--policy names {name} twice");
+    }
+    Ok(change)
+}
+
+fn removal(review: &Review) -> Result<ClassChange> {
+    ensure!(
+        review.settings.cluster.folder.is_none() || review.settings.volume_storage_policy.is_empty(),
+        "in a cluster, [volume_storage_policy] needs device classes. Remove that section from every node first"
+    );
+    let mut change = ClassChange::default();
+    change.rings.extend((0..review.placement.rings().count()).map(|position| (position, None)));
+    for (node, name) in devices(&review.placement) {
+        change.devices.entry(node.to_owned()).or_default().insert(name.to_owned(), None);
+    }
+    Ok(change)
+}
+
+fn change(options: &Common, build: impl FnOnce(&Review) -> Result<ClassChange>) -> Result<()> {
+    let folder = options.data.clone().unwrap_or_else(data::default_folder);
+    let review = Review::gather(&folder)?;
+    if !options.force {
+        review.check_nodes()?;
+    }
+    let change = build(&review)?;
+    let after = review.forecast(&change)?;
+    let incoming = review.incoming(&after);
+    review.check_tolerance(&after)?;
+    // Repeating the command only follows the move that it has begun.
+    let is_new = review.placement.rings().zip(after.rings()).any(|(old, new)| old.classes() != new.classes());
+    if is_new && !options.force {
+        review.check_space(&incoming)?;
+    }
+
+    show(&review, &after);
+    for layout in health::layouts(&after, &review.nodes) {
+        say!("{layout}");
+    }
+    say!("Data to move: about {}.", ByteSize(incoming.into_values().fold(0, u64::saturating_add)));
+    if options.dry_run {
+        say!("This was a dry run. Nothing has changed.");
+        return Ok(());
+    }
+    commit(&folder, &review, change)
+}
+
+fn commit(folder: &Path, review: &Review, change: ClassChange) -> Result<()> {
+    if review.settings.cluster.folder.is_some() {
+        Operator::open(folder)?.set_classes(&change)?;
+    } else {
+        ensure!(
+            change_running(folder, &review.settings, DeviceChange::SetClasses(change))?,
+            local::NOT_RUNNING
+        );
+    }
+    say!("{}", watch_hint(folder));
+    Ok(())
+}

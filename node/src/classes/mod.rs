@@ -1,0 +1,35 @@
+//! Device classes: which one a disk has, and whether a change of them is safe.
+
+mod forecast;
+pub mod proposed;
+pub mod review;
+
+use std::collections::BTreeMap;
+
+use kodiak_storage_api::Placement;
+
+/// The class of disks that do not rotate.
+pub const SSD: &str = "ssd";
+pub const HDD: &str = "hdd";
+/// The positions of the account ring and the container ring in [`Placement::rings`]. The policies follow them.
+pub const METADATA_RINGS: std::ops::Range<usize> = 0..2;
+
+/// The class of each device that has one, by node and name.
+pub fn assigned(placement: &Placement) -> BTreeMap<(&str, &str), &str> {
+    let mut classes = BTreeMap::new();
+    for ring in placement.rings() {
+        for device in ring.devices() {
+            let key = (device.node.as_str(), device.name.as_str());
+            classes.extend(ring.classes().of(device).map(|class| (key, class)));
+        }
+    }
+    classes
+}
+
+/// Parses an option of the form `NAME=CLASS`.
+pub fn parse_assignment(text: &str) -> Result<(String, String), String> {
+    match text.rsplit_once('=') {
+        Some((name, class)) if !name.is_empty() && !class.is_empty() => Ok((name.into(), class.into())),
+        _ => Err("expected the class after an equals sign, such as =ssd".into()),
+    }
+}

@@ -1,0 +1,271 @@
+//! Refuses a change of classes that would not fit, or after which the store would survive less.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use bytesize::ByteSize;
+use kodiak_cluster::ClusterMap;
+use kodiak_cluster::change::ClassChange;
+use kodiak_ring::{Device, PolicyIndex};
+use kodiak_storage_api::{Placement, Tree};
+use serde::{Deserialize, Serialize};
+
+use super::{forecast, proposed};
+use crate::config::data;
+use crate::config::settings::Settings;
+use crate::health::dispersion::{Wanted, wanted};
+use crate::health::margin::survives;
+use crate::health::{self, Node};
+use crate::layout::count;
+use crate::local::{self, Request};
+use crate::metrics::Sources;
+use crate::operator::Operator;
+use crate::query::Query;
+use crate::report::Report;
+
+/// The estimate of the data is raised by one part in so many.
+const MARGIN: u64 = 10;
+
+/// What a node says about its disks before a change of classes. It is JSON, so later releases can add fields.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stock {
+    /// See [`proposed`].
+    classes: BTreeMap<String, String>,
+    /// The approximate bytes of each tree on each device.
+    usage: Vec<(Tree, u64)>,
+}
+
+impl Sources {
+    pub(crate) async fn stock(&self) -> Result<Stock> {
+        let node = self.node.clone();
+        let settings = self.health.settings().clone();
+        tokio::task::spawn_blocking(move || {
+            node.measure_space();
+            let failed = node.failed_devices();
+            let folders = node.device_indexes().filter_map(|index| node.folder(index));
+            let working = folders.filter(|(name, _)| failed.iter().all(|it| it.name != *name));
+            let slots: Vec<_> =
+                working.map(|(device, path)| kodiak_cluster::disk::Slot { device, path }).collect();
+            Ok(Stock { classes: proposed::of_devices(&settings, &slots)?, usage: node.estimate_usage()? })
+        })
+        .await?
+    }
+}
+
+/// A failure domain.
+#[derive(Clone, Copy, Debug)]
+enum Domain {
+    Disk,
+    Node,
+    Zone,
+    Region,
+}
+
+#[derive(Clone, Copy)]
+enum Harm {
+    Outage,
+    DataLoss,
+}
+
+/// The state of the store that a change is judged against.
+pub struct Review {
+    pub settings: Settings,
+    pub placement: Placement,
+    pub nodes: Vec<Node>,
+    map: Option<Arc<ClusterMap>>,
+    /// By node. Those that are down or run a release without classes are missing.
+    stocks: BTreeMap<String, Stock>,
+}
+
+impl Review {
+    /// Asks every node. Blocks.
+    pub fn gather(folder: &Path) -> Result<Review> {
+        let settings = Settings::load(&folder.join(data::CONFIG))?;
+        let mut stocks = BTreeMap::new();
+        let mut map = None;
+        if settings.cluster.folder.is_some() {
+            let mut operator = Operator::open(folder)?;
+            operator.refresh()?;
+            for member in operator.map().members.iter().filter(|member| member.has_started()) {
+                if let Some(stock) = operator.query::<Result<Stock, String>>(member, Query::Stock) {
+                    let stock = stock.map_err(|error| anyhow::anyhow!("node {}: {error}", member.name))?;
+                    stocks.insert(member.name.clone(), stock);
+                }
+            }
+            map = Some(operator.map().clone());
+        } else {
+            let stock = local::ask(&settings, &Request::Stock)?.context(local::NOT_RUNNING)?;
+            stocks.insert(settings.cluster.node.clone(), stock);
+        }
+
+        let (placement, nodes) = health::gather(folder, &settings)?;
+        Ok(Review { settings, placement, nodes, map, stocks })
+    }
+
+    /// The class that a device gets unless the operator names one.
+    pub fn proposed_class(&self, node: &str, device: &str) -> Option<&str> {
+        self.stocks.get(node)?.classes.get(device).map(String::as_str)
+    }
+
+    /// The rings after the change's last move.
+    pub fn forecast(&self, change: &ClassChange) -> Result<Placement> {
+        forecast::after(&self.settings, self.map.as_deref(), change)
+    }
+
+    /// Refuses to go on without some node's response.
+    pub fn check_nodes(&self) -> Result<()> {
+        let started = self.map.iter().flat_map(|map| &map.members).filter(|member| member.has_started());
+        let silent: Vec<&str> =
+            started.map(|it| it.name.as_str()).filter(|name| !self.stocks.contains_key(*name)).collect();
+        ensure!(
+            silent.is_empty(),
+            "some nodes are down or do not support device classes. Upgrade and start them, or remove them: {}",
+            silent.join(", ")
+        );
+        Ok(())
+    }
+
+    fn report(&self, node: &str) -> Option<&Report> {
+        self.nodes.iter().find(|it| it.name == node)?.report()
+    }
+
+    /// Refuses rings with which any policy survives fewer failures of any kind.
+    pub fn check_tolerance(&self, after: &Placement) -> Result<()> {
+        for domain in [Domain::Disk, Domain::Node, Domain::Zone, Domain::Region] {
+            for (harm, words) in [(Harm::Outage, "an outage"), (Harm::DataLoss, "data loss")] {
+                let old = self.tolerances(&self.placement, domain, harm);
+                let new = self.tolerances(after, domain, harm);
+                let unit = format!("{domain:?}").to_lowercase();
+                for ((policy, old), new) in after.objects.iter().zip(old).zip(new) {
+                    ensure!(
+                        new >= old,
+                        "policy {} survives the loss of {} without {words}, and would then survive {new}. Spread each \
+                         class over more {unit}s",
+                        policy.name,
+                        count(old, &unit)
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// For each policy, the failures that its objects survive, with their listings and shard maps.
+    fn tolerances(&self, placement: &Placement, domain: Domain, harm: Harm) -> Vec<usize> {
+        let trees: HashMap<Tree, usize> =
+            wanted(placement).iter().map(|it| (it.tree, self.tolerance(it, domain, harm))).collect();
+        let of_policy = |policy| {
+            let needed = [
+                Tree::Accounts,
+                Tree::Containers,
+                Tree::Objects(PolicyIndex(0)),
+                Tree::Objects(policy),
+                Tree::Blocks(policy),
+            ];
+            needed.iter().map(|tree| trees[tree]).min().unwrap_or(0)
+        };
+        (0..placement.objects.len() as u16).map(PolicyIndex).map(of_policy).collect()
+    }
+
+    fn tolerance(&self, wanted: &Wanted, domain: Domain, harm: Harm) -> usize {
+        let needed = match (harm, wanted.tree) {
+            (Harm::Outage, _) | (_, Tree::Blocks(_)) => wanted.needed,
+            (Harm::DataLoss, _) => 1,
+        };
+        let domains: HashMap<u32, String> =
+            wanted.ring.devices().map(|device| (device.id, self.domain_of(device, domain))).collect();
+        let of_partition = |partition| {
+            survives(
+                wanted.ring.primaries(partition).take(wanted.replicas).map(|it| &domains[&it.id]),
+                needed,
+            )
+        };
+        wanted.ring.all_partitions().map(of_partition).min().unwrap_or(0)
+    }
+
+    /// A name that the devices of one failure domain share.
+    fn domain_of(&self, Device { region, zone, node, name, .. }: &Device, domain: Domain) -> String {
+        match domain {
+            Domain::Disk => match self.report(node).and_then(|report| report.disks.get(name)) {
+                Some(disk) => format!("{node}/disk/{disk}"),
+                None => format!("{node}/{name}"),
+            },
+            Domain::Node => node.clone(),
+            Domain::Zone => format!("{region}/{zone}"),
+            Domain::Region => region.to_string(),
+        }
+    }
+
+    /// The approximate bytes of one replica of one partition.
+    fn partition_bytes(&self, wanted: &Wanted) -> u64 {
+        let usage = self.stocks.values().flat_map(|stock| &stock.usage);
+        let total = usage
+            .filter(|(tree, _)| *tree == wanted.tree)
+            .map(|(_, bytes)| *bytes)
+            .fold(0, u64::saturating_add);
+        total.div_ceil(u64::from(wanted.ring.partitions()) * wanted.replicas as u64)
+    }
+
+    /// The approximate bytes that each device receives, by node and name.
+    pub fn incoming(&self, after: &Placement) -> BTreeMap<(String, String), u64> {
+        let mut incoming = BTreeMap::<_, u64>::new();
+        for (old, new) in wanted(&self.placement).iter().zip(wanted(after)) {
+            let bytes = self.partition_bytes(old);
+            for partition in new.ring.all_partitions() {
+                let mut before = old.ring.primaries(partition);
+                for device in new.ring.primaries(partition).take(new.replicas) {
+                    if before.next().is_none_or(|it| it.id != device.id) {
+                        let sum = incoming.entry((device.node.clone(), device.name.clone())).or_default();
+                        *sum = sum.saturating_add(bytes);
+                    }
+                }
+            }
+        }
+        incoming
+    }
+
+    /// Refuses moves that may not fit. Data that leaves a device does not count, because it may leave last.
+    pub fn check_space(&self, incoming: &BTreeMap<(String, String), u64>) -> Result<()> {
+        for node in self.nodes.iter().filter(|_| !incoming.is_empty()) {
+            ensure!(
+                node.report().is_none_or(|it| it.failures.is_empty() && it.backfilling.is_empty()),
+                "a device of node {} has failed or is being backfilled, so the amount of data is unknown. Wait for \
+                 `kodiak cluster watch`, or use --force",
+                node.name
+            );
+        }
+
+        let mut by_file_system = BTreeMap::<_, u64>::new();
+        for ((node, device), bytes) in incoming {
+            let report = self.report(node).with_context(|| format!("node {node} is down. Start it"))?;
+            let needed = by_file_system.entry((node, report.file_systems.get(device))).or_default();
+            *needed = needed.saturating_add(bytes.saturating_add(bytes / MARGIN));
+            let spare = report.spare_bytes.get(device).copied().unwrap_or(0);
+            ensure!(
+                *needed <= spare,
+                "the data would not fit: device {device} of node {node} needs about {}, and has {} free. Add devices \
+                 of its class, or first move other data off it",
+                ByteSize(*needed),
+                ByteSize(spare)
+            );
+        }
+        Ok(())
+    }
+
+    /// Like [`Review::incoming`], for raising a replicated policy to `replicas`.
+    pub fn incoming_replicas(&self, policy: PolicyIndex, replicas: usize) -> BTreeMap<(String, String), u64> {
+        let ring = &self.placement.objects[usize::from(policy.0)].ring;
+        let mut trees = wanted(&self.placement);
+        trees.retain(|it| [Tree::Objects(policy), Tree::Blocks(policy)].contains(&it.tree));
+        let partition: f64 = trees.iter().map(|it| self.partition_bytes(it) as f64).sum();
+        let bytes =
+            partition * f64::from(ring.partitions()) * replicas.saturating_sub(ring.replicas()) as f64;
+
+        let weight: f64 = ring.devices().map(|device| device.weight).sum();
+        let share = |it: &Device| ((it.node.clone(), it.name.clone()), (bytes * it.weight / weight) as u64);
+        ring.devices().filter(|device| device.weight > 0.0).map(share).collect()
+    }
+}

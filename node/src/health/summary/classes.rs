@@ -1,0 +1,97 @@
+//! The part of a summary that is computed for each device class.
+
+use std::collections::{BTreeSet, HashSet};
+
+use kodiak_ring::Ring;
+use kodiak_storage_api::Placement;
+use serde::Serialize;
+
+use super::{Count, Space, Summary};
+use crate::classes;
+use crate::health::margin::{self, Margins};
+use crate::health::{Code, Node};
+
+/// The devices of one class.
+#[derive(Serialize)]
+pub(super) struct Class {
+    pub name: String,
+    pub devices: Count,
+    /// Whether accounts and listings use it.
+    pub metadata: bool,
+    /// The policies that use it.
+    pub policies: Vec<String>,
+    /// Failures within this class, while nothing else fails. `None` if it holds nothing.
+    pub may_fail: Option<Margins>,
+    pub space: Space,
+}
+
+impl Class {
+    pub fn all(placement: &Placement, nodes: &[Node]) -> Vec<Class> {
+        let names = BTreeSet::from_iter(classes::assigned(placement).into_values());
+        names.into_iter().map(|name| Class::of(name, placement, nodes)).collect()
+    }
+
+    fn of(name: &str, placement: &Placement, nodes: &[Node]) -> Class {
+        let mut members = classes::assigned(placement);
+        members.retain(|_, class| *class == name);
+        let uses = |ring: &Ring| ring.classes().limit().is_none_or(|class| class == name);
+        let mut class = Class {
+            name: name.to_owned(),
+            devices: Count { up: 0, total: members.len() },
+            metadata: uses(&placement.containers),
+            policies: placement
+                .objects
+                .iter()
+                .filter(|it| uses(&it.ring))
+                .map(|it| it.name.clone())
+                .collect(),
+            may_fail: margin::of_class(placement, nodes, name),
+            space: Space::default(),
+        };
+
+        for node in nodes {
+            let Ok(status) = &node.status else { continue };
+            let mut file_systems = HashSet::new();
+            for device in &status.devices {
+                if device.failed || !members.contains_key(&(node.name.as_str(), device.name.as_str())) {
+                    continue;
+                }
+                class.devices.up += 1;
+                if file_systems.insert(status.report.file_systems.get(&device.name).ok_or(&device.name)) {
+                    class.space.add(device);
+                }
+            }
+        }
+        class
+    }
+}
+
+impl Summary {
+    /// The devices that a ring can write to.
+    pub(super) fn devices_for(&self, ring: &Ring) -> &Count {
+        let class = self.classes.iter().find(|class| ring.classes().limit() == Some(&class.name));
+        class.map_or(&self.devices, |class| &class.devices)
+    }
+
+    pub(super) fn add_unused_devices(&mut self, placement: &Placement) {
+        let limits: Option<Vec<&str>> = placement.rings().map(|ring| ring.classes().limit()).collect();
+        let Some(limits) = limits else { return };
+        for device in placement.accounts.devices() {
+            let reason = match placement.accounts.classes().of(device) {
+                Some(class) if limits.contains(&class) => continue,
+                Some(class) => format!("no policy uses its class {class}"),
+                None => "it has no class".to_owned(),
+            };
+            let message = format!(
+                "Device {} of node {} gets no data, because {reason}. See `kodiak cluster class --help`.",
+                device.name, device.node
+            );
+            self.add(Code::DEVICE_UNUSED, message);
+        }
+    }
+
+    /// The name, the size and the available bytes of each class.
+    pub(in crate::health) fn class_space(&self) -> impl Iterator<Item = (&str, u64, u64)> {
+        self.classes.iter().map(|it| (it.name.as_str(), it.space.size_bytes, it.space.available_bytes))
+    }
+}
