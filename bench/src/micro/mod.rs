@@ -33,6 +33,8 @@ pub enum MicroCommand {
     Erasure(erasure::ErasureArgs),
     /// Cold reads, audit and rebuild of 4+2 on simulated spinning disks
     Spinning(spinning::SpinningArgs),
+    /// The SSD class beside saturated, simulated spinning disks
+    Mixed(spinning::mixed::MixedArgs),
 }
 
 /// What all take.
@@ -64,6 +66,7 @@ pub fn main(command: MicroCommand) -> anyhow::Result<()> {
         MicroCommand::Repair(args) => repair::main(&args),
         MicroCommand::Erasure(args) => erasure::main(&args),
         MicroCommand::Spinning(args) => spinning::main(&args),
+        MicroCommand::Mixed(args) => spinning::mixed::main(&args),
     }
 }
 

@@ -22,6 +22,7 @@ struct Head {
     /// What it has passed since its last seek.
     run: (PathBuf, Range<u64>),
     seeks: u64,
+    busy: Duration,
     /// When the work so far ends. Unset while the disk only counts.
     busy_until: Option<Instant>,
 }
@@ -47,6 +48,7 @@ impl Head {
     }
 
     fn spend(&mut self, time: Duration) {
+        self.busy += time;
         let (Some(until), now) = (&mut self.busy_until, Instant::now()) else { return };
         *until = now.max(*until) + time;
         // A shorter sleep would overshoot by more than it lasts.
@@ -58,17 +60,34 @@ impl Head {
 
 /// A disk for each folder of segments.
 #[derive(Default)]
-pub struct Spindles(Mutex<HashMap<Option<PathBuf>, Arc<Mutex<Head>>>>);
+pub struct Spindles {
+    heads: Mutex<HashMap<Option<PathBuf>, Arc<Mutex<Head>>>>,
+    /// Only the segments under this folder are simulated.
+    root: PathBuf,
+}
 
 impl Spindles {
+    /// Leaves the segments outside `root` as they are.
+    pub fn under(root: PathBuf) -> Spindles {
+        Spindles { root, ..Spindles::default() }
+    }
+
+    /// The time that all disks have worked since the last reset.
+    pub fn busy(&self) -> Duration {
+        self.heads.lock().values().map(|head| head.lock().busy).sum()
+    }
+
     /// Empties the caches, and returns the seeks since the last call. From now on, I/O takes its time if `waits`.
     pub fn reset(&self, waits: bool) -> u64 {
         let parked = || Head { busy_until: waits.then(Instant::now), ..Head::default() };
-        self.0.lock().values().map(|head| std::mem::replace(&mut *head.lock(), parked()).seeks).sum()
+        self.heads.lock().values().map(|head| std::mem::replace(&mut *head.lock(), parked()).seeks).sum()
     }
 
     fn wrap(&self, path: &Path, file: Arc<dyn DiskFile>) -> Arc<dyn DiskFile> {
-        let head = self.0.lock().entry(path.parent().map(Path::to_owned)).or_default().clone();
+        if !path.starts_with(&self.root) {
+            return file;
+        }
+        let head = self.heads.lock().entry(path.parent().map(Path::to_owned)).or_default().clone();
         Arc::new(Segment { file, path: path.to_owned(), head })
     }
 }

@@ -1,6 +1,7 @@
 //! One node with a 4+2 policy on simulated spinning disks: cold reads, an audit, and the rebuild of a disk.
 
 mod disk;
+pub mod mixed;
 
 use std::path::Path;
 use std::sync::Arc;
