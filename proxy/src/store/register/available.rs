@@ -214,15 +214,61 @@ impl Register<'_> {
     pub(in crate::store) async fn read_everywhere(&self) -> Result<Option<StoredVersion>, StoreError> {
         let mut newest: Option<StoredVersion> = None;
         let tree = kodiak_storage_api::Tree::Objects(self.key.policy);
-        let holders: Vec<&Replica> = match self.map.class(tree)? {
-            // A handoff from before the ring got its class is none of the seats.
-            Some(_) => self.map.devices(tree)?.collect(),
-            None => self.seats.iter().collect(),
-        };
+        // New devices or classes change which handoffs are seats. The primaries come last, because records move to them.
+        let others = self.map.devices(tree)?.filter(|device| !self.replicas.iter().any(|it| it.is(device)));
+        let holders: Vec<&Replica> = others.chain(&self.replicas).collect();
         for replica in holders {
             let stored = replica.node.read_object(replica.device, self.key, false).await?;
             newest = [newest, stored].into_iter().flatten().max_by_key(|stored| stored.stamp.ballot);
         }
         Ok(newest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use kodiak_ring::{NewDevice, PlacementKey, RingBuilder};
+    use kodiak_storage_api::memory::{Faults, MemoryNode};
+    use kodiak_storage_api::{Clock, Mode, ObjectPath, Policy, Protection, StorageNode};
+
+    use crate::store::fixture::POLICY;
+    use crate::store::{NewObject, Nodes, Placement, Precondition, Store};
+
+    fn placement(nodes: u32) -> Placement {
+        let mut builder = RingBuilder::new(6, 1.0, 0, 1).unwrap();
+        for node in 1..=nodes {
+            builder.add_device(NewDevice::new(1, node, &format!("n{node}"), "d1")).unwrap();
+        }
+        builder.rebalance(1).unwrap();
+        let ring = builder.ring().unwrap();
+        Placement {
+            key: PlacementKey::new([7; 32]),
+            accounts: ring.clone(),
+            containers: ring.clone(),
+            objects: vec![Policy { mode: Mode::Available, ..Policy::new(ring, Protection::Replicated) }],
+            default_policy: POLICY,
+        }
+    }
+
+    #[tokio::test]
+    async fn the_collector_finds_a_record_on_a_device_that_is_no_longer_a_near_handoff() {
+        let clock = Arc::new(Clock::system(1));
+        let node =
+            || MemoryNode::new(Faults::default(), clock.clone(), || Duration::ZERO) as Arc<dyn StorageNode>;
+        let nodes: Nodes = (1..=12).map(|number| (format!("n{number}"), node())).collect();
+        let before = Store::new(placement(1), &nodes, clock.clone()).unwrap();
+        let after = Store::new(placement(12), &nodes, clock).unwrap();
+        before.create_account("a", Vec::new()).await.unwrap();
+        before.create_container("a", "c", POLICY, Vec::new()).await.unwrap();
+
+        for name in 0..20 {
+            let path = ObjectPath::new("a", "c", &name.to_string());
+            let upload = before.upload(path.clone(), POLICY, false).finish().await.unwrap();
+            before.commit(upload, NewObject::default(), Precondition::None).await.unwrap();
+            assert!(after.newest_of_all(&path, POLICY).await.unwrap().is_some(), "{name}");
+        }
     }
 }
