@@ -267,10 +267,9 @@ impl Store {
             Work::Reap { .. } => Ok(false),
             Work::Row { path, policy, .. } => self.list_object(&path, policy).await.map(|()| true),
             Work::Listed { path, policy } => {
-                if !Box::pin(self.fold_in_background(&path, policy)).await? {
-                    return Ok(false);
-                }
-                self.list_object(&path, policy).await.map(|()| true)
+                let folded = Box::pin(self.fold_in_background(&path, policy)).await;
+                self.list_object(&path, policy).await?;
+                folded
             }
             Work::Container { path } => {
                 self.confirm_totals(&path).await?;
