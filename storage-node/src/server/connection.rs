@@ -1,6 +1,7 @@
 //! One connection: TLS, whose it is, and which protocol it speaks.
 
 use std::convert::Infallible;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,6 +81,10 @@ impl Server {
         let Ok(stream) = socket(stream) else { return };
         let stream = match timeout(self.settings.handshake, self.acceptor.accept(stream)).await {
             Ok(Ok(stream)) => stream,
+            // A caller drops a new connection when its call is cancelled. One that rejects the certificate sends an alert.
+            Ok(Err(error)) if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) => {
+                return tracing::debug!(%address, %error, "connection closed during the TLS handshake");
+            }
             Ok(Err(error)) => {
                 // Whoever is refused comes again and again, each time from another port.
                 if self.said.is_news(address.ip().to_string(), &error) {
