@@ -89,7 +89,7 @@ def test_too_few_disks_of_a_class(new_node, disk):
     assert "metadata needs 3 SSDs, and this node has 2" in node.log_text()
     assert [len(list(it.path.rglob("CURRENT"))) for it in machine.disks] == [2, 1, 0, 0, 0]
     new = Disk(node, "new", disk("new", 200))
-    node.cli("device", "add", new.name, new.path, "--class=ssd")
+    assert "It gets no data" in node.cli("device", "add", new.name, new.path, "--class=ssd").stdout
     assert "no policy uses its class ssd" in findings(node)["device-unused"]
     assert "2 devices of class ssd" in refusal(node, "cluster", "policy", "add", "x", "--replicas=2", "--class=ssd")
     node.cli("cluster", "policy", "add", "scratch", "--replicas=1", "--class=ssd")

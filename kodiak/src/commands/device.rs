@@ -219,7 +219,13 @@ fn add(arguments: Add) -> Result<()> {
     // The first device turns on the storage role, which takes a restart.
     if !settings.storage.devices.is_empty() && change_running(&folder, &settings, DeviceChange::Add(device))?
     {
-        say!("Added {}. Data is moving to it.\n{}", slot.device, watch_hint(&folder));
+        match unused_class(&settings, &slot)? {
+            Some(class) => say!(
+                "Added {}. It gets no data, because no policy uses its class {class}. See `kodiak cluster class --help`.",
+                slot.device
+            ),
+            None => say!("Added {}. Data is moving to it.\n{}", slot.device, watch_hint(&folder)),
+        }
         return Ok(());
     }
     if settings.cluster.folder.is_none() {
@@ -242,6 +248,15 @@ fn assigned_class(settings: &Settings, device: &str) -> Result<Option<String>> {
     Ok(classes::assigned(&placement)
         .get(&(settings.cluster.node.as_str(), device))
         .map(|it| (*it).to_owned()))
+}
+
+/// A new device's class, if every ring is limited to another one.
+fn unused_class(settings: &Settings, new: &Slot) -> Result<Option<String>> {
+    let placement = placement::placement(settings)?;
+    let limits: Option<Vec<&str>> = placement.rings().map(|ring| ring.classes().limit()).collect();
+    let Some(limits) = limits else { return Ok(None) };
+    let class = assigned_class(settings, &new.device)?.or(proposed::of_device(settings, new)?);
+    Ok(class.filter(|class| !limits.contains(&class.as_str())))
 }
 
 /// Records the class with which a new device enters the rings.

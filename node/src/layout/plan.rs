@@ -105,7 +105,8 @@ impl Plan {
         let needed = if is_default { objects.replicas.max(MIN_BULK_DISKS) } else { objects.replicas };
         if separate_disks(&options.device) < needed {
             self.notes.push(format!(
-                "All classes share the data, because objects would need {needed} {bulk} disks of their own."
+                "All classes share the data, because objects would need {needed} {bulk} disks of their own. \
+                 Folders on the same disk count as one."
             ));
             return;
         }
