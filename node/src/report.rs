@@ -33,6 +33,9 @@ pub struct Report {
     pub file_systems: BTreeMap<String, u64>,
     /// The disk under each of those file systems.
     pub disks: BTreeMap<String, u64>,
+    /// Devices with the same number can be stopped by one failed disk, which holds their data or their indexes. It is
+    /// empty if the indexes add no disk to `disks`.
+    pub outage_groups: BTreeMap<String, u64>,
     /// Removed devices that are still open.
     pub leaving: Vec<String>,
     pub losses: Losses,
@@ -65,6 +68,11 @@ pub struct Report {
 }
 
 impl Report {
+    /// Like an entry of `disks`, for failures that stop a device, whether or not they lose its data.
+    pub(crate) fn outage_disk(&self, device: &str) -> Option<u64> {
+        self.outage_groups.get(device).or(self.disks.get(device)).copied()
+    }
+
     /// Why a failed device has failed.
     pub fn failure(&self, device: &str) -> &str {
         self.failures.get(device).map_or("see the node's log", String::as_str)
@@ -169,6 +177,7 @@ impl Sources {
                 .collect(),
             file_systems: inventory.file_systems.clone(),
             disks: disks::of_devices(&inventory.file_systems),
+            outage_groups: inventory.indexes.outage_groups(&inventory.file_systems),
             leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
             checkpoint: self.checkpoints.get().and_then(|it| it.report()),

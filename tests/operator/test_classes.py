@@ -82,6 +82,35 @@ def test_the_first_start_keeps_metadata_on_ssds_and_objects_on_the_rest(new_node
             assert (DISKS_DOWN.count(status["ssd"]), status["hdd"]["devices"]["up"]) == (1, 0)
 
 
+@pytest.mark.parametrize(
+    ("ssds", "hdds", "down", "lost", "words"),
+    [
+        (2, 3, 0, 1, "(erasure code 2+1 on hdd) has an outage if a disk with several indexes fails. While"),
+        pytest.param(3, 6, 1, 2, "(erasure code 4+2 on hdd) survives the loss of any 1 disk, but", marks=long),
+    ],
+)
+def test_a_disk_with_several_indexes_counts_for_outages_only(new_node, disk, ssds, hdds, down, lost, words):
+    machine = Machine(new_node(), disk, ssds=ssds, hdds=hdds)
+    node = machine.up(*machine.classes)
+
+    assert words in node.log_text()
+    assert words in node.cli("status").stdout
+    status = summary(node)
+    assert status["policies"][0]["survives"]["disks"] == down
+    for scope in status, classes(status)["hdd"]:
+        assert (DISKS_DOWN.count(scope), DISKS_LOST.count(scope)) == (down, lost)
+
+
+def test_two_folders_on_one_ssd_get_no_larger_share_of_the_indexes(new_node, disk):
+    machine = Machine(new_node(), disk, ssds=2, hdds=4)
+    second = machine.ssds[0].mount / "second"
+    second.mkdir()
+    machine.devices.insert(1, f"--device={second}")
+    machine.up(*machine.classes)
+
+    assert [len(list(it.mount.rglob("CURRENT"))) for it in machine.ssds] == [2, 2]
+
+
 @long
 def test_too_few_disks_of_a_class(new_node, disk):
     machine = Machine(new_node("few-ssds"), disk, ssds=2, hdds=3)

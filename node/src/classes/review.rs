@@ -176,7 +176,7 @@ impl Review {
             (Harm::DataLoss, _) => 1,
         };
         let domains: HashMap<u32, String> =
-            wanted.ring.devices().map(|device| (device.id, self.domain_of(device, domain))).collect();
+            wanted.ring.devices().map(|device| (device.id, self.domain_of(device, domain, harm))).collect();
         let of_partition = |partition| {
             survives(
                 wanted.ring.primaries(partition).take(wanted.replicas).map(|it| &domains[&it.id]),
@@ -187,9 +187,18 @@ impl Review {
     }
 
     /// A name that the devices of one failure domain share.
-    fn domain_of(&self, Device { region, zone, node, name, .. }: &Device, domain: Domain) -> String {
+    fn domain_of(
+        &self,
+        Device { region, zone, node, name, .. }: &Device,
+        domain: Domain,
+        harm: Harm,
+    ) -> String {
+        let disk = |report: &Report| match harm {
+            Harm::Outage => report.outage_disk(name),
+            Harm::DataLoss => report.disks.get(name).copied(),
+        };
         match domain {
-            Domain::Disk => match self.report(node).and_then(|report| report.disks.get(name)) {
+            Domain::Disk => match self.report(node).and_then(disk) {
                 Some(disk) => format!("{node}/disk/{disk}"),
                 None => format!("{node}/{name}"),
             },

@@ -1,6 +1,6 @@
 //! How many more disks or nodes may fail.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use kodiak_storage_api::{Placement, Tolerance};
 use serde::Serialize;
@@ -48,6 +48,12 @@ impl Margin {
         self.disks = self.disks.min(survives(devices.iter().map(|it| (it.node, it.disk)), needed));
         self.nodes = self.nodes.min(survives(devices.iter().map(|it| it.node), needed));
     }
+
+    /// Also counts the disks that hold indexes.
+    fn limit_outage(&mut self, devices: &[Device<'_>], needed: usize) {
+        self.disks = self.disks.min(survives(devices.iter().map(|it| (it.node, it.outage_disk)), needed));
+        self.nodes = self.nodes.min(survives(devices.iter().map(|it| it.node), needed));
+    }
 }
 
 impl Margins {
@@ -70,10 +76,10 @@ impl Margins {
         }
 
         // A replica that has missed a write still votes, but a read also needs the data.
-        self.without_outage.limit(complete, replicas.read_quorum());
+        self.without_outage.limit_outage(complete, replicas.read_quorum());
         self.without_data_loss.limit(complete, replicas.copies_needed());
         for set in holders.iter().flatten() {
-            self.without_outage.limit(set, replicas.copies_needed());
+            self.without_outage.limit_outage(set, replicas.copies_needed());
             self.without_data_loss.limit(set, replicas.copies_needed());
         }
     }
@@ -86,12 +92,21 @@ pub fn margins(placement: &Placement, nodes: &[Node]) -> Margins {
 /// The margins of the partitions that depend on devices of one class. `None` if there are none.
 pub(super) fn of_class(placement: &Placement, nodes: &[Node], class: &str) -> Option<Margins> {
     let classes = crate::classes::assigned(placement);
+    // A disk of this class can hold the indexes of another class's devices.
+    let group_of = |node: &str, device: &str| {
+        nodes.iter().find(|it| it.name == node)?.report()?.outage_groups.get(device).copied()
+    };
+    let members = classes.iter().filter(|(_, own)| **own == class);
+    let groups: HashSet<_> =
+        members.filter_map(|((node, name), _)| Some((*node, group_of(node, name)?))).collect();
+
     let margins = of_partitions(placement, nodes, |replicas| {
         let mut devices = replicas.up.iter().chain(replicas.holders.iter().flatten().flatten());
         // During a move, the only copy can still be on a device that the ring no longer names.
         let may_be_anywhere = replicas.complete.len() < replicas.up.len() && replicas.may_hide_writes();
         replicas.class.is_none_or(|own| own == class)
             || may_be_anywhere
+            || replicas.up.iter().any(|it| it.outage_disk.is_ok_and(|disk| groups.contains(&(it.node, disk))))
             || devices.any(|it| classes.get(&(it.node, it.name)) == Some(&class))
     });
     (margins.without_outage.disks < Margin::UNLIMITED.disks).then_some(margins)

@@ -19,6 +19,7 @@ mod unlisted;
 
 use std::collections::HashMap;
 
+use kodiak_ring::Device;
 use kodiak_storage_api::Placement;
 
 use crate::layout::{self, PolicyLayout};
@@ -71,10 +72,12 @@ pub fn layouts(placement: &Placement, nodes: &[Node]) -> Vec<PolicyLayout> {
     }
     let classes = crate::classes::assigned(placement);
     let class_of = |node: &str, device: &str| classes.get(&(node, device)).map(|class| (*class).to_owned());
-    layout::policies(placement, |device| {
+    let size = |device: &Device| {
         let class = class_of(&device.node, &device.name);
         let similar = sizes.iter().filter(|((node, name), _)| class_of(node, name) == class);
         let own = sizes.get(&(device.node.clone(), device.name.clone()));
         *own.or_else(|| similar.map(|(_, size)| size).min()).unwrap_or(&0)
-    })
+    };
+    let reports: HashMap<_, _> = nodes.iter().filter_map(|it| Some((&it.name, it.report()?))).collect();
+    layout::policies(placement, size, |it| reports.get(&it.node)?.outage_groups.get(&it.name).copied())
 }

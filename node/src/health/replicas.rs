@@ -15,6 +15,8 @@ pub(super) struct Device<'a> {
     pub name: &'a str,
     /// Its disk within the node. A device whose disk is unknown counts as a disk of its own.
     pub disk: Result<u64, &'a str>,
+    /// The same, but devices whose indexes share a disk count as one.
+    pub outage_disk: Result<u64, &'a str>,
     pub is_full: bool,
 }
 
@@ -129,8 +131,15 @@ impl<'a> Inventory<'a> {
             for holding in &status.holdings {
                 let name = &holding.device;
                 let disk = status.report.disks.get(name).copied().ok_or(name.as_str());
+                let outage_disk = status.report.outage_disk(name).ok_or(name.as_str());
                 let contents = Contents {
-                    device: Device { node, name, disk, is_full: status.report.full_devices.contains(name) },
+                    device: Device {
+                        node,
+                        name,
+                        disk,
+                        outage_disk,
+                        is_full: status.report.full_devices.contains(name),
+                    },
                     lacking: holding.lacking.iter().copied().collect(),
                     digests: holding.whole.iter().copied().collect(),
                     is_surveyed: survey

@@ -13,7 +13,7 @@ use crate::config::data;
 use crate::output::complain;
 
 /// The device numbers of the disks under a file system, or the file system's own if none is known.
-fn under(file_system: u64) -> BTreeSet<u64> {
+pub(super) fn under(file_system: u64) -> BTreeSet<u64> {
     let entry = format!("/sys/dev/block/{}:{}", major(file_system), minor(file_system));
     whole_disks(Path::new(&entry)).unwrap_or_else(|| [file_system].into())
 }
@@ -37,9 +37,14 @@ fn whole_disks(entry: &Path) -> Option<BTreeSet<u64>> {
     Some(disks)
 }
 
+/// The file system of a path, or of its nearest parent that exists.
+pub(super) fn file_system(path: &Path) -> Option<u64> {
+    data::resolve(path).ancestors().find_map(|path| file_system_of(path).ok())
+}
+
 /// The disks under a path, or under its nearest parent that exists.
 pub(super) fn of_path(path: &Path) -> BTreeSet<u64> {
-    data::resolve(path).ancestors().find_map(|path| file_system_of(path).ok()).map(under).unwrap_or_default()
+    file_system(path).map(under).unwrap_or_default()
 }
 
 /// Whether any disk under a path rotates, if the kernel knows that of all of them.

@@ -1,6 +1,7 @@
 //! Tells the operator what a store's layout survives and holds, and where it falls short.
 
 pub mod disks;
+pub(crate) mod indexes;
 pub mod initial;
 pub(crate) mod plan;
 pub(crate) mod pools;
@@ -15,6 +16,7 @@ use kodiak_ring::Device;
 use kodiak_storage_api::{Placement, Policy, Protection, Tolerance};
 use serde::Serialize;
 
+use self::indexes::IndexFileSystems;
 use crate::config::data;
 use crate::config::endpoints::shell_word;
 use crate::config::settings::Settings;
@@ -36,6 +38,9 @@ pub struct PolicyLayout {
     is_pair: bool,
     #[serde(skip)]
     is_limited_by_metadata: bool,
+    /// What `survives.disks` would be if no indexes shared a disk.
+    #[serde(skip)]
+    data_disks: usize,
 }
 
 /// `1 disk` or `2 disks`.
@@ -43,10 +48,19 @@ pub fn count(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// By policy index. `size` is a device's share of its file system.
-pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<PolicyLayout> {
+/// By policy index. `size` is a device's share of its file system. For `outage_group`, see
+/// [`Report::outage_groups`](crate::report::Report::outage_groups).
+pub fn policies(
+    placement: &Placement,
+    size: impl Fn(&Device) -> u64,
+    outage_group: impl Fn(&Device) -> Option<u64>,
+) -> Vec<PolicyLayout> {
     let describe = |policy: &Policy| {
-        let (replicas, survives) = (policy.ring.replicas(), placement.tolerance(policy));
+        let replicas = policy.ring.replicas();
+        let mut survives = placement.tolerance(policy);
+        let data_disks = survives.disks;
+        survives.disks = indexes::disks_survived(placement, policy, &outage_group).unwrap_or(data_disks);
+
         let (protection, missing_devices) = match policy.protection {
             Protection::Replicated => (count(replicas, "replica"), 0),
             Protection::Erasure(code) => {
@@ -58,7 +72,8 @@ pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<Pol
             protection,
             class: policy.ring.classes().limit().map(str::to_owned),
             survives,
-            is_limited_by_metadata: matches!(policy.protection, Protection::Erasure(code) if survives.disks + code.data() < replicas),
+            is_limited_by_metadata: matches!(policy.protection, Protection::Erasure(code) if data_disks + code.data() < replicas),
+            data_disks,
             usable_bytes: if missing_devices == 0 { policy.capacity(&size) } else { 0 },
             missing_devices,
             is_pair: replicas == 2 && placement.containers.replicas() > 1,
@@ -71,7 +86,10 @@ pub fn policies(placement: &Placement, size: impl Fn(&Device) -> u64) -> Vec<Pol
 pub fn of_new_store(settings: &Settings) -> Result<String> {
     let slots = data::slots(settings);
     let size = |device: &Device| disks::capacity(&slots, &device.name, settings.storage.reserve);
-    let policies = policies(&placement::placement(settings)?, size);
+    let file_systems =
+        slots.iter().filter_map(|it| Some((it.device.clone(), disks::nearest_existing(it)?.1)));
+    let groups = IndexFileSystems::of(settings).outage_groups(&file_systems.collect());
+    let policies = policies(&placement::placement(settings)?, size, |it| groups.get(&it.name).copied());
     Ok(Vec::from_iter(policies.iter().map(ToString::to_string)).join("\n"))
 }
 
@@ -84,6 +102,9 @@ impl fmt::Display for PolicyLayout {
             return write!(f, "needs {devices} before it stores objects over 16 KiB. Add nodes or devices.");
         }
         match (self.survives.disks, self.survives.nodes) {
+            (0, _) if self.data_disks > 0 => {
+                f.write_str("has an outage if a disk with several indexes fails")?
+            }
             (0, _) if self.is_pair => {
                 f.write_str("keeps its data if 1 disk fails, but is unavailable until it is replaced")?
             }
@@ -95,6 +116,10 @@ impl fmt::Display for PolicyLayout {
                 count(disks, "disk"),
                 count(nodes, "node")
             )?,
+        }
+        if self.survives.disks < self.data_disks {
+            let disks = count(self.data_disks, "disk");
+            write!(f, ". While the index disks work, it survives the loss of any {disks}")?;
         }
         if self.is_limited_by_metadata {
             f.write_str(". That is less than its parity, because metadata needs a majority of its replicas")?;

@@ -159,7 +159,10 @@ impl Plan {
 
         let mut index = initial::index(Some(first), &self.options.device)?.unwrap_or_default();
         let names = data::device_names(self.options.device.len().try_into()?);
-        for (name, disk) in names.into_iter().zip(self.index_disks.iter().cycle()) {
+        let ssds = by_disk(&self.index_disks);
+        for (turn, name) in names.into_iter().enumerate() {
+            let folders = &ssds[turn % ssds.len()];
+            let disk = folders[turn / ssds.len() % folders.len()];
             if disk != first {
                 index.devices.insert(name, std::path::absolute(disk)?);
             }
@@ -186,6 +189,15 @@ fn classes_of(options: &StorageOptions) -> Result<Vec<String>> {
 
 /// Partitions and folders of one disk count once.
 fn separate_disks(paths: &[PathBuf]) -> usize {
+    by_disk(paths).len()
+}
+
+/// The paths on each disk, in the order in which they were given.
+fn by_disk(paths: &[PathBuf]) -> Vec<Vec<&PathBuf>> {
     let disks: Vec<_> = paths.iter().map(|path| disks::of_path(path)).collect();
-    BTreeSet::from_iter(disks::lowest_connected(&disks)).len()
+    let disks = disks::lowest_connected(&disks);
+    let paths_on =
+        |disk| paths.iter().zip(&disks).filter(|(_, own)| *own == disk).map(|(path, _)| path).collect();
+    let mut seen = BTreeSet::new();
+    disks.iter().filter(|disk| seen.insert(**disk)).map(paths_on).collect()
 }

@@ -35,6 +35,7 @@ use crate::config::roles::Role;
 use crate::config::running::ring_digest;
 use crate::config::settings::Settings;
 use crate::layout::disks::nearest_existing;
+use crate::layout::indexes::IndexFileSystems;
 use crate::layout::pools::file_system_of;
 use crate::metrics::Sources;
 use crate::recovery::mirror::Mirror;
@@ -64,6 +65,7 @@ pub enum DeviceChange {
 #[derive(Default)]
 pub struct Inventory {
     pub file_systems: BTreeMap<String, u64>,
+    pub(crate) indexes: IndexFileSystems,
     /// Removed from the cluster map, but still open.
     pub leaving: Vec<String>,
     /// Closed since the start.
@@ -83,6 +85,7 @@ impl Inventory {
         let file_systems = settings.storage.devices.iter().filter_map(file_system).collect();
         Inventory {
             file_systems,
+            indexes: IndexFileSystems::of(settings),
             rings: ring_digest(settings),
             object_rings: object_rings(settings),
             state_folder: settings.state_file("."),
