@@ -133,6 +133,7 @@ async fn answer(request: Request<Incoming>, sources: &Sources) -> Response<Full<
             metrics::gauge!("kodiak_objects_lost").set(losses.lost as f64);
             metrics::gauge!("kodiak_objects_damaged").set(losses.damaged as f64);
             let text = without_removed_devices(sources, sources.recorder.render());
+            let text = text + &sources.health.class_metrics();
             ((200, text + &crate::observe::bucket_metrics(&sources.observer)), TEXT)
         }
         "/healthz" => (health(sources), TEXT),

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import random
+import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -80,6 +81,25 @@ def test_the_first_start_keeps_metadata_on_ssds_and_objects_on_the_rest(new_node
             assert node.swift()("GET", "/ledger").text.split() == sorted(bulk.objects)
             status = classes(summary(node))
             assert (DISKS_DOWN.count(status["ssd"]), status["hdd"]["devices"]["up"]) == (1, 0)
+
+
+@long
+def test_the_capacity_of_a_class_without_working_devices_is_unknown(new_node, disk):
+    machine = Machine(new_node(), disk, ssds=3, hdds=3)
+    node = machine.up(*machine.classes)
+
+    def measured():
+        return sorted(re.findall(r'^kodiak_class_\w+\{class="(\w+)"', node.health("/metrics").text, re.MULTILINE))
+
+    wait_until("both classes have metrics", lambda: measured() == ["hdd", "hdd", "ssd", "ssd"])
+    with pulled(machine.hdds):
+        status = summary(node)
+        assert [name for name, it in classes(status).items() if "space" in it] == ["ssd"]
+        assert [it["name"] for it in status["policies"] if "usable_bytes" in it] == ["fast"]
+        text = node.cli("status", check=False).stdout
+        assert "0 of 3 devices up, capacity unknown." in text
+        assert re.search(r"bulk .* Usable capacity: unknown\.", text)
+        wait_until("only the SSDs have metrics", lambda: measured() == ["ssd", "ssd"])
 
 
 @pytest.mark.parametrize(

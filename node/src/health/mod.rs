@@ -76,7 +76,7 @@ pub fn layouts(placement: &Placement, nodes: &[Node]) -> Vec<PolicyLayout> {
         let class = class_of(&device.node, &device.name);
         let similar = sizes.iter().filter(|((node, name), _)| class_of(node, name) == class);
         let own = sizes.get(&(device.node.clone(), device.name.clone()));
-        *own.or_else(|| similar.map(|(_, size)| size).min()).unwrap_or(&0)
+        own.or_else(|| similar.map(|(_, size)| size).min()).copied()
     };
     let reports: HashMap<_, _> = nodes.iter().filter_map(|it| Some((&it.name, it.report()?))).collect();
     layout::policies(placement, size, |it| reports.get(&it.node)?.outage_groups.get(&it.name).copied())

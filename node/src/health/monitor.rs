@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use kodiak_listener::Tls;
+use metrics_exporter_prometheus::PrometheusBuilder;
 use parking_lot::Mutex;
 
 use super::cloud::Cloud;
@@ -110,13 +111,20 @@ impl Monitor {
             metrics::gauge!("kodiak_health_findings", &labels).set(count as f64);
         }
     }
+
+    /// The classes' metrics from the last assessment, as Prometheus text.
+    ///
+    /// The process's recorder never forgets a series, so it could not omit a class that is gone or has an unknown size.
+    pub fn class_metrics(&self) -> String {
+        let Some((summary, _)) = self.assessor.last.lock().clone() else { return String::new() };
+        let recorder = PrometheusBuilder::new().build_recorder();
+        metrics::with_local_recorder(&recorder, || export_classes(&summary));
+        recorder.handle().render()
+    }
 }
 
-/// A series cannot be removed, so a class that is gone gets the size 0.
-fn export_classes(summary: &Summary, previous: Option<&Summary>) {
-    let earlier = previous.into_iter().flat_map(Summary::class_space).map(|(name, ..)| (name, 0, 0));
-    let gone = earlier.filter(|(name, ..)| summary.class_space().all(|(other, ..)| other != *name));
-    for (name, size, available) in summary.class_space().chain(gone) {
+fn export_classes(summary: &Summary) {
+    for (name, size, available) in summary.class_space() {
         let label = [("class", name.to_owned())];
         metrics::gauge!("kodiak_class_size_bytes", &label).set(size as f64);
         metrics::gauge!("kodiak_class_available_bytes", &label).set(available as f64);
@@ -161,9 +169,7 @@ impl Assessor {
             Arc::new(Summary::assess(&self.folder, settings, &placement, &nodes, MAX_USED_PERCENT)?);
 
         *reuse_until = Instant::now() + MAX_REUSE.min(begun.elapsed() * REUSE_FACTOR);
-        let previous =
-            self.last.lock().replace((summary.clone(), Instant::now() + pause_after(&summary) + GRACE));
-        export_classes(&summary, previous.as_ref().map(|(previous, _)| &**previous));
+        *self.last.lock() = Some((summary.clone(), Instant::now() + pause_after(&summary) + GRACE));
         Ok(summary)
     }
 }

@@ -6,6 +6,7 @@ pub mod initial;
 pub(crate) mod plan;
 pub(crate) mod pools;
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
@@ -31,7 +32,9 @@ pub struct PolicyLayout {
     #[serde(skip_serializing_if = "Option::is_none")]
     class: Option<String>,
     survives: Tolerance,
-    usable_bytes: u64,
+    /// `None` while the size of one of its devices is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usable_bytes: Option<u64>,
     /// The further devices that an erasure code needs before it stores blocks.
     pub missing_devices: usize,
     #[serde(skip)]
@@ -52,7 +55,7 @@ pub fn count(count: usize, noun: &str) -> String {
 /// [`Report::outage_groups`](crate::report::Report::outage_groups).
 pub fn policies(
     placement: &Placement,
-    size: impl Fn(&Device) -> u64,
+    size: impl Fn(&Device) -> Option<u64>,
     outage_group: impl Fn(&Device) -> Option<u64>,
 ) -> Vec<PolicyLayout> {
     let describe = |policy: &Policy| {
@@ -74,7 +77,7 @@ pub fn policies(
             survives,
             is_limited_by_metadata: matches!(policy.protection, Protection::Erasure(code) if data_disks + code.data() < replicas),
             data_disks,
-            usable_bytes: if missing_devices == 0 { policy.capacity(&size) } else { 0 },
+            usable_bytes: if missing_devices == 0 { capacity(policy, &size) } else { Some(0) },
             missing_devices,
             is_pair: replicas == 2 && placement.containers.replicas() > 1,
         }
@@ -82,10 +85,21 @@ pub fn policies(
     placement.objects.iter().map(describe).collect()
 }
 
+/// See [`Policy::capacity`].
+fn capacity(policy: &Policy, size: impl Fn(&Device) -> Option<u64>) -> Option<u64> {
+    let is_known = Cell::new(true);
+    let bytes = policy.capacity(|device| {
+        let size = size(device);
+        is_known.set(is_known.get() && size.is_some());
+        size.unwrap_or(0)
+    });
+    is_known.get().then_some(bytes)
+}
+
 /// A line for each policy of a store that has just been created on this node.
 pub fn of_new_store(settings: &Settings) -> Result<String> {
     let slots = data::slots(settings);
-    let size = |device: &Device| disks::capacity(&slots, &device.name, settings.storage.reserve);
+    let size = |device: &Device| Some(disks::capacity(&slots, &device.name, settings.storage.reserve));
     let file_systems =
         slots.iter().filter_map(|it| Some((it.device.clone(), disks::nearest_existing(it)?.1)));
     let groups = IndexFileSystems::of(settings).outage_groups(&file_systems.collect());
@@ -124,7 +138,10 @@ impl fmt::Display for PolicyLayout {
         if self.is_limited_by_metadata {
             f.write_str(". That is less than its parity, because metadata needs a majority of its replicas")?;
         }
-        write!(f, ". Usable capacity: {}.", ByteSize(self.usable_bytes))
+        match self.usable_bytes {
+            Some(bytes) => write!(f, ". Usable capacity: {}.", ByteSize(bytes)),
+            None => f.write_str(". Usable capacity: unknown."),
+        }
     }
 }
 

@@ -22,7 +22,9 @@ pub(super) struct Class {
     pub policies: Vec<String>,
     /// Failures within this class, while nothing else fails. `None` if it holds nothing.
     pub may_fail: Option<Margins>,
-    pub space: Space,
+    /// `None` while none of its devices is up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub space: Option<Space>,
 }
 
 impl Class {
@@ -46,7 +48,7 @@ impl Class {
                 .map(|it| it.name.clone())
                 .collect(),
             may_fail: margin::of_class(placement, nodes, name),
-            space: Space::default(),
+            space: None,
         };
 
         for node in nodes {
@@ -58,7 +60,7 @@ impl Class {
                 }
                 class.devices.up += 1;
                 if file_systems.insert(status.report.file_systems.get(&device.name).ok_or(&device.name)) {
-                    class.space.add(device);
+                    class.space.get_or_insert_default().add(device);
                 }
             }
         }
@@ -90,8 +92,11 @@ impl Summary {
         }
     }
 
-    /// The name, the size and the available bytes of each class.
+    /// The name, the size and the available bytes of each class for which they are known.
     pub(in crate::health) fn class_space(&self) -> impl Iterator<Item = (&str, u64, u64)> {
-        self.classes.iter().map(|it| (it.name.as_str(), it.space.size_bytes, it.space.available_bytes))
+        self.classes.iter().filter_map(|class| {
+            let space = class.space.as_ref()?;
+            Some((class.name.as_str(), space.size_bytes, space.available_bytes))
+        })
     }
 }

@@ -51,7 +51,8 @@ impl fmt::Display for Class {
         let users: Vec<&str> = metadata.into_iter().chain(self.policies.iter().map(String::as_str)).collect();
         let users = if users.is_empty() { "unused".to_owned() } else { users.join(", ") };
         let devices = count(self.devices.total, "device");
-        write!(f, "{} ({users}): {} of {devices} up, {}.", self.name, self.devices.up, self.space)?;
+        let space = self.space.as_ref().map_or("capacity unknown".to_owned(), Space::to_string);
+        write!(f, "{} ({users}): {} of {devices} up, {space}.", self.name, self.devices.up)?;
         match &self.may_fail {
             Some(margins) => write!(f, " May fail: {}.", tolerance(&margins.of_disks())),
             None => Ok(()),
