@@ -131,6 +131,8 @@ def test_bad_values_are_refused(value):
         ("nodes=3,erasure=4+2", "needs 6 disks"),
         ("nodes=3,erasure=5+1,persistence.disks=2", "a pod's restart"),
         ("nodes=6,erasure=5+1,zones={a,b,c}", "in 3 zones"),
+        ("persistence.devices.d2.class=hdd", "persistence.disks is 1"),
+        ("persistence.devices.d1.class=SSD", "/persistence/devices/d1/class"),
         ("zones={a,b,c}", "/zones"),
         ("nodes=3,zones={a,b}", "/zones"),
         ("nodes=3,maintenance=true", "/maintenance"),
@@ -165,6 +167,22 @@ def test_values_that_cannot_work_together_are_refused(values, reason):
 def test_only_what_cannot_reload_restarts_the_pods(value, restarts):
     store = "store.buckets.a.versioning=true"
     assert (only("StatefulSet", store) != only("StatefulSet", store, value)) == restarts
+
+
+def test_each_volume_can_have_its_own_classes_and_size():
+    def disk_options(spec):
+        return [it for it in spec["template"]["spec"]["containers"][0]["args"] if it.startswith(("--dev", "--class"))]
+
+    ssd = [f"persistence.devices.d1.{it}" for it in ("class=ssd", "storageClass=nvme", "size=1Gi")]
+    rest = "nodes=3,persistence.disks=2,persistence.storageClass=slow,persistence.devices.d2.class=hdd"
+    spec = only("StatefulSet", *ssd, rest)
+
+    first = ["--device=/data/d1", "--class=/data/d1=ssd"]
+    assert set(disk_options(spec)) == {*first, "--device=/disks/d2/device", "--class=/disks/d2=hdd"}
+    claims = [it["spec"] for it in spec["volumeClaimTemplates"]]
+    assert [it["storageClassName"] for it in claims] == ["nvme", "slow"]
+    assert [it["resources"]["requests"]["storage"] for it in claims] == ["1Gi", "20Gi"]
+    assert disk_options(only("StatefulSet", *ssd)) == first
 
 
 def test_rate_limits_reach_the_settings_file():

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import random
 import re
 import shutil
@@ -9,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from framework import run, wait_until
+from framework import FREE_PORT, run, wait_until
 from framework.prediction import (
     CLASSES,
     DISKS_DOWN,
@@ -303,6 +304,35 @@ def test_a_cluster_moves_under_load_and_replaces_a_lost_node(new_node, disk):
 
     fourth.cli("device", "add", "d3", disk("n4-d3", 512), "--class=ssd")
     assert listing(fourth)["devices"][-1] == {"node": "n4", "name": "d3", "class": "ssd", "proposed": "ssd"}
+
+
+@long
+def test_cluster_start_takes_the_classes_of_its_devices(new_node, disk):
+    machines = [Machine(new_node(f"n{number}"), disk, ssds=1, hdds=1) for number in (1, 2, 3)]
+    # The peers share their ports, so each needs a loopback address of its own.
+    network = f"127.{1 + os.getpid() // 256 % 250}.{os.getpid() % 256}"
+    addresses = {it.node.name: f"{network}.11{number}" for number, it in enumerate(machines)}
+    secret = {"KODIAK_CLUSTER_SECRET": random.Random(1).randbytes(20).hex()}
+
+    def start(machine):
+        name = machine.node.name
+        peers = [f"--peer={peer}={address}" for peer, address in addresses.items()]
+        own = [f"--node={name}", f"--address={addresses[name]}", f"--listen={FREE_PORT}", f"--metrics={FREE_PORT}"]
+        return "cluster", "start", *own, *peers, *machine.devices
+
+    refused = machines[1].node.cli(*start(machines[1]), "--class=/nowhere=ssd", check=False, **secret)
+    assert "matches no --device" in refused.stderr
+
+    for machine in machines:
+        machine.node.spawn(*start(machine), *machine.classes, "--data", machine.node.folder, **secret)
+    for node in (it.node for it in machines):
+        wait_until("the node serves", (node.folder / "endpoints.json").exists)
+        wait_until("the node is ready", lambda node=node: node.health("/readyz").ok)
+    first = machines[0].node
+    first.cli("cluster", "watch")
+    first.cli(*SEPARATE)
+
+    assert [it["class"] for it in listing(first)["devices"]] == ["ssd", "hdd"] * 3
 
 
 @long

@@ -48,6 +48,10 @@ persistence:
   # The size of each volume.
   size: 20Gi
   storageClass: ""
+  # Values for single volumes, named d1, d2 and so on. `class` is the Kodiak device class at a pod's first start.
+  #   d1: {class: ssd, storageClass: nvme, size: 100Gi}
+  #   d2: {class: hdd}
+  devices: {}
 
 # Kodiak's memory budgets follow the limit. Allow 512Mi, or 256Mi for one node without the dashboard.
 resources:

@@ -73,6 +73,11 @@ impl MachineArguments {
         }
     }
 
+    /// The same node, with the classes of `--class`.
+    pub fn with_classes(self, classes: ClassOptions) -> MachineArguments {
+        MachineArguments { classes, ..self }
+    }
+
     pub fn folder(&self) -> PathBuf {
         self.data.clone().unwrap_or_else(data::default_folder)
     }

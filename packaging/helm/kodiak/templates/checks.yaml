@@ -3,7 +3,13 @@
 {{- $nodes := int .Values.nodes }}
 {{- $disks := int (.Values.persistence.disks | default 1) }}
 {{- $zones := .Values.zones | default list }}
+{{- $devices := .Values.persistence.devices | default dict }}
 
+{{- range $device, $_ := $devices }}
+  {{- if gt (trimPrefix "d" $device | int) $disks }}
+    {{- fail (printf "persistence.devices names %s, but persistence.disks is %d" $device $disks) }}
+  {{- end }}
+{{- end }}
 {{- with .Values.erasure }}
   {{- $parity := splitList "+" . | last | int }}
   {{- $fragments := splitList "+" . | first | int | add $parity }}
@@ -47,14 +53,20 @@
   {{- if ne (len $claims) $disks }}
     {{- fail (printf "persistence.disks must stay %d. For more space, add nodes or grow the volumes" (len $claims)) }}
   {{- end }}
-  {{- $class := (first $claims).spec.storageClassName | default "" }}
-  {{- if ne $class (.Values.persistence.storageClass | default "") }}
-    {{- fail (printf "persistence.storageClass must stay %q" $class) }}
-  {{- end }}
-  {{- $size := (first $claims).spec.resources.requests.storage }}
-  {{- if ne (include "kodiak.bytes" $size) (include "kodiak.bytes" .Values.persistence.size) }}
-    {{- $steps := printf "resize the claims, run `kubectl delete statefulset %s --cascade=orphan`" $name }}
-    {{- fail (printf "persistence.size is %s. To raise it, %s, and repeat this upgrade" $size $steps) }}
+  {{- range $index, $claim := $claims }}
+    {{- $device := print "d" (add1 $index) }}
+    {{- $own := get $devices $device | default dict }}
+    {{- $prefix := print "persistence.devices." $device }}
+    {{- $class := $claim.spec.storageClassName | default "" }}
+    {{- if ne $class (dig "storageClass" $.Values.persistence.storageClass $own | default "") }}
+      {{- fail (printf "%s.storageClass must stay %q" (hasKey $own "storageClass" | ternary $prefix "persistence") $class) }}
+    {{- end }}
+    {{- $size := $claim.spec.resources.requests.storage }}
+    {{- if ne (include "kodiak.bytes" $size) (include "kodiak.bytes" (dig "size" $.Values.persistence.size $own)) }}
+      {{- $steps := printf "resize the claims, run `kubectl delete statefulset %s --cascade=orphan`" $name }}
+      {{- $key := hasKey $own "size" | ternary $prefix "persistence" }}
+      {{- fail (printf "%s.size is %s. To raise it, %s, and repeat this upgrade" $key $size $steps) }}
+    {{- end }}
   {{- end }}
 {{- end }}
 

@@ -2,6 +2,7 @@
 {{- $nodes := int .Values.nodes }}
 {{- $disks := int (.Values.persistence.disks | default 1) }}
 {{- $otherDisks := untilStep 2 (add1 $disks | int) 1 }}
+{{- $devices := .Values.persistence.devices | default dict }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $pause := ternary 10 0 (gt $nodes 1) }}
 {{- if and $pause $installed (not (dig "spec" "template" "metadata" "annotations" "kodiak/checksum" "" $installed)) }}
@@ -61,11 +62,16 @@ spec:
             {{- with .Values.erasure }}
             - --erasure={{ . }}
             {{- end }}
-            {{- if $otherDisks }}
+            {{- if or $otherDisks (dig "d1" "class" "" $devices) }}
             - --device=/data/d1
             {{- end }}
             {{- range $otherDisks }}
             - --device=/disks/d{{ . }}/device
+            {{- end }}
+            {{- range $device, $own := $devices }}
+            {{- with $own.class }}
+            - --class={{ eq $device "d1" | ternary "/data" "/disks" }}/{{ $device }}={{ . }}
+            {{- end }}
             {{- end }}
             {{- with .Values.zones }}
             - --kubernetes-node=$(NODE_NAME)
@@ -163,10 +169,10 @@ spec:
         name: {{ eq . 1 | ternary "data" (print "d" .) }}
       spec:
         accessModes: [ReadWriteOnce]
-        {{- with $.Values.persistence.storageClass }}
+        {{- with dig (print "d" .) "storageClass" $.Values.persistence.storageClass $devices }}
         storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests:
-            storage: {{ quote $.Values.persistence.size }}
+            storage: {{ dig (print "d" .) "size" $.Values.persistence.size $devices | quote }}
     {{- end }}

@@ -23,6 +23,7 @@ use kodiak_cluster::map::check_name;
 use kodiak_cluster::{ChangeError, Refusal};
 use kodiak_node::bootstrap::formation::{MARKER, REPLICAS};
 use kodiak_node::bootstrap::{Bootstrap, is_in_image, variables};
+use kodiak_node::classes::proposed::ClassOptions;
 use kodiak_node::config::settings::{Settings, units};
 use kodiak_node::config::{data, public_name};
 use kodiak_node::operator::Operator;
@@ -40,6 +41,7 @@ pub const EXAMPLES: &str = "Example:
       --listen 0.0.0.0:9000 --peer n1=n1.example.net --peer n2=n2.example.net --peer n3=n3.example.net
 Give every node the same peers, ports and KODIAK_CLUSTER_SECRET, of at least 32 characters. The secret admits new nodes.
 The cluster serves Swift and S3, with three replicas unless --erasure is given.
+--class applies to a node's first start. A new cluster uses the classes after `kodiak cluster class set`.
 The keys and buckets of `kodiak up --help` apply too.";
 
 const SECRET: &str = "KODIAK_CLUSTER_SECRET";
@@ -78,6 +80,8 @@ pub struct Start {
     /// Empty directory to use as a device. Repeatable. First start only. Default: one device in the data directory.
     #[arg(long, value_name = "PATH", num_args = 1..)]
     device: Vec<PathBuf>,
+    #[command(flatten)]
+    classes: ClassOptions,
     /// Erasure code of a new cluster as DATA+PARITY fragments, such as 4+2. The cluster serves once it has a device for
     /// each fragment.
     #[arg(long, value_name = "CODE")]
@@ -240,6 +244,8 @@ impl Start {
         }
 
         while !folder.join(data::CONFIG).exists() {
+            // A join would repeat this refusal forever.
+            self.classes.check(&self.device)?;
             discard_attempt(folder, &self.device)?;
             let zone = self.zone.resolve()?;
             discovery.is_empty.store(true, Ordering::SeqCst);
@@ -288,7 +294,8 @@ impl Start {
             (self.address, self.cluster_port).into(),
             self.device.clone(),
             zone,
-        );
+        )
+        .with_classes(self.classes.clone());
         let Step::Join(token) = step else {
             return init::create_store(machine, self.node.clone(), REPLICAS, self.erasure);
         };
