@@ -168,19 +168,33 @@ fn folder(data: Option<PathBuf>) -> PathBuf {
 pub fn change_running(folder: &Path, settings: &Settings, change: DeviceChange) -> Result<bool> {
     let (request, progress) =
         (Request::Device(std::path::absolute(folder)?, change), Progress::new("Partition moves", 0));
-    let Some(mut remaining) = local::ask::<u64>(settings, &request)? else { return Ok(false) };
-    let mut total = 0;
-    while remaining > 0 {
-        total = remaining.max(total);
-        progress.set(total - remaining, total);
+    let Some(remaining) = local::ask::<u64>(settings, &request)? else { return Ok(false) };
+    let poll = || {
         std::thread::sleep(POLL_INTERVAL);
-        remaining = local::ask(settings, &request)?
-            .context("the node has stopped. Start it, and run this command again")?;
-    }
-    if total > 0 {
+        local::ask(settings, &request)?.context("the node has stopped. Start it, and run this command again")
+    };
+    follow_moves(remaining, poll, |done, total| progress.set(done, total))?;
+    if remaining > 0 {
         progress.finish();
     }
     Ok(true)
+}
+
+/// Polls the number of remaining moves until it is 0. It rises when the node begins a further step, which adds to the
+/// total and leaves the moves that are done.
+fn follow_moves(
+    mut remaining: u64,
+    mut poll: impl FnMut() -> Result<u64>,
+    mut show: impl FnMut(u64, u64),
+) -> Result<()> {
+    let mut done = 0;
+    while remaining > 0 {
+        show(done, done + remaining);
+        let next = poll()?;
+        done += remaining.saturating_sub(next);
+        remaining = next;
+    }
+    Ok(())
 }
 
 /// Leaves out the removed devices that a cluster member still has open.
@@ -512,4 +526,19 @@ fn standalone_settings(folder: &Path) -> Result<Option<Settings>> {
 
 fn lock_stopped(folder: &Path) -> Result<data::Lock> {
     data::lock(folder)?.context("the node is running: run `kodiak down` first")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_further_step_does_not_undo_the_moves_so_far() {
+        let mut polls = [40, 90, 10, 0].into_iter();
+        let mut shown = Vec::new();
+
+        follow_moves(100, || Ok(polls.next().unwrap()), |done, total| shown.push((done, total))).unwrap();
+
+        assert_eq!(shown, [(0, 100), (60, 100), (60, 150), (140, 150)]);
+    }
 }
