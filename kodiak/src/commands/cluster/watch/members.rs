@@ -86,7 +86,7 @@ fn add_member(
         }
     };
     if [placed, status.placed, status.epoch] != [map.epoch; 3] {
-        return seen.lacks_report(format!("{name} and this node do not use the same map yet"));
+        return seen.lacks_report(format!("{name} has not reported on the current cluster map yet"));
     }
     for device in &member.devices {
         if !status.devices.iter().any(|own| own.name == device.name && !own.failed) {
@@ -119,4 +119,57 @@ fn add_rings(seen: &mut Observation, map: &ClusterMap) -> Result<()> {
         seen.waiting_for.push(format!("a partition moves at most once in {rest} hours (--min-part-hours)"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use kodiak_cluster::{BootId, ClusterId, Digest, KeyDigest, MemberState, RingFile};
+    use kodiak_ring::RingBuilder;
+
+    use super::*;
+
+    /// The member can be the node on which the command runs.
+    #[test]
+    fn a_member_with_another_map_is_named_alone() {
+        let member = Member {
+            name: "n1".into(),
+            clock: 1,
+            address: ([127, 0, 0, 1], 1).into(),
+            region: 1,
+            zone: 1,
+            devices: Vec::new(),
+            key: KeyDigest([0; 32]),
+            state: MemberState::Active,
+        };
+        let ring = RingBuilder::new(4, 1.0, 0, 1).unwrap();
+        let map = ClusterMap {
+            cluster: ClusterId([0; 16]),
+            epoch: Epoch(2),
+            follows: Digest([0; 32]),
+            next_clock: 2,
+            members: vec![member],
+            removed: Vec::new(),
+            accounts: RingFile::of(&ring),
+            containers: RingFile::of(&ring),
+            directory_replicas: 1,
+            policies: Vec::new(),
+            default_policy: 0,
+            tokens: Vec::new(),
+        };
+        let status = NodeStatus {
+            name: "n1".into(),
+            boot: BootId([0; 16]),
+            epoch: Epoch(2),
+            certificate_expires: 0,
+            version: String::new(),
+            devices: Vec::new(),
+            placed: Epoch(1),
+        };
+        let report = Report { placed: Epoch(1), holdings: Vec::new(), status };
+
+        let mut seen = Observation::default();
+        add_member(&mut seen, &map, &map.members[0], Ok(report), false);
+
+        assert_eq!(seen.waiting_for, ["n1 has not reported on the current cluster map yet"]);
+    }
 }
