@@ -267,10 +267,8 @@ fn assigned_class(settings: &Settings, device: &str) -> Result<Option<String>> {
 /// A new device's class, if every ring is limited to another one.
 fn unused_class(settings: &Settings, new: &Slot) -> Result<Option<String>> {
     let placement = placement::placement(settings)?;
-    let limits: Option<Vec<&str>> = placement.rings().map(|ring| ring.classes().limit()).collect();
-    let Some(limits) = limits else { return Ok(None) };
     let class = assigned_class(settings, &new.device)?.or(proposed::of_device(settings, new)?);
-    Ok(class.filter(|class| !limits.contains(&class.as_str())))
+    Ok(class.filter(|class| !classes::is_used(&placement, Some(class.as_str()))))
 }
 
 /// Records the class with which a new device enters the rings.

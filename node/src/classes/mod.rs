@@ -26,6 +26,11 @@ pub fn assigned(placement: &Placement) -> BTreeMap<(&str, &str), &str> {
     classes
 }
 
+/// Whether any ring gives data to devices of this class, or to those without one.
+pub fn is_used(placement: &Placement, class: Option<&str>) -> bool {
+    placement.rings().any(|ring| ring.classes().limit().is_none_or(|limit| Some(limit) == class))
+}
+
 /// Parses an option of the form `NAME=CLASS`.
 pub fn parse_assignment(text: &str) -> Result<(String, String), String> {
     match text.rsplit_once('=') {

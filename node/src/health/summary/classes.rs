@@ -76,11 +76,9 @@ impl Summary {
     }
 
     pub(super) fn add_unused_devices(&mut self, placement: &Placement) {
-        let limits: Option<Vec<&str>> = placement.rings().map(|ring| ring.classes().limit()).collect();
-        let Some(limits) = limits else { return };
         for device in placement.accounts.devices() {
             let reason = match placement.accounts.classes().of(device) {
-                Some(class) if limits.contains(&class) => continue,
+                class if classes::is_used(placement, class) => continue,
                 Some(class) => format!("no policy uses its class {class}"),
                 None => "it has no class".to_owned(),
             };
