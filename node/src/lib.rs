@@ -31,6 +31,7 @@ mod listeners;
 pub mod local;
 mod memory;
 mod metrics;
+pub mod moves;
 pub mod object_plane;
 mod observe;
 pub mod operator;

@@ -5,6 +5,7 @@
 //! through [`StorageNode`], and a [`Row`] shows it in the listing of its container, which is a
 //! [`Directory`] as an account is (an account's rows are containers).
 
+mod block_policy;
 pub mod budget;
 mod buffers;
 pub mod checked_json;

@@ -107,7 +107,8 @@ impl Version {
         self.live().is_some_and(|record| matches!(record.layout, Layout::Inline))
     }
 
-    /// Extents of the version that this one replaces that nobody needs any more.
+    /// Extents of the version that this one replaces that nobody needs any more. If that version names the policy of
+    /// its blocks, the list ends with it: see [`Extent::take_policy`].
     pub fn leaves(&self, old: &Version) -> Vec<Extent> {
         let extents = old.live().map_or(&[][..], ObjectRecord::owned_extents);
         let kept = match (self, self.live().map(|record| &record.layout)) {
@@ -115,7 +116,11 @@ impl Version {
             (_, Some(Layout::Extents(kept))) => kept.as_slice(),
             _ => &[],
         };
-        extents.iter().filter(|extent| !kept.contains(extent)).copied().collect()
+        let mut left: Vec<Extent> = extents.iter().filter(|extent| !kept.contains(extent)).copied().collect();
+        if !left.is_empty() {
+            left.extend(old.live().and_then(ObjectRecord::block_policy).map(Extent::policy_mark));
+        }
+        left
     }
 
     /// The listing row that shows this version of an object in a policy; rows are ordered by their versions' ballots.

@@ -89,8 +89,10 @@ def test_s3_knows_a_policy_as_a_storage_class(erasure):
     assert {o["StorageClass"] for o in s3.list_objects_v2(Bucket="by-location")["Contents"]} == {"CODED"}
     s3.create_bucket(Bucket="by-default")
     assert swift.head_container("by-default")["x-storage-policy"] == "plain"
+    s3.put_object(Bucket="by-default", Key="o", Body=b"x", StorageClass="CODED")
+    assert s3.head_object(Bucket="by-default", Key="o")["StorageClass"] == "CODED"
     with pytest.raises(ClientError, match="InvalidStorageClass"):
-        s3.put_object(Bucket="by-default", Key="o", Body=b"x", StorageClass="CODED")
+        s3.put_object(Bucket="by-default", Key="o", Body=b"x", StorageClass="OTHER")
     with pytest.raises(ClientError, match="InvalidLocationConstraint"):
         s3.create_bucket(Bucket="nowhere", CreateBucketConfiguration={"LocationConstraint": f"{region}:other"})
 

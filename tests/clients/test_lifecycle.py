@@ -63,12 +63,15 @@ def test_an_invalid_configuration_leaves_the_previous_one(s3, bucket):
             [EXPIRE | {"Filter": {"Prefix": "a", "Tag": TAG}}],
             [EXPIRE | {"Expiration": {"Days": 1, "Date": DATE}}],
             [EXPIRE | {"NoncurrentVersionExpiration": {}}],
+            [EXPIRE | {"Transitions": [{"StorageClass": "STANDARD"}]}],
+            [EXPIRE | {"Transitions": [{"Days": 1}]}],
             [EXPIRE | {"Expiration": {"Days": 1, "ExpiredObjectDeleteMarker": True}}],
         ],
         "InvalidArgument": [
             [EXPIRE | {"ID": "x" * 256}],
             [EXPIRE | {"ID": "same"}] * 2,
             [EXPIRE | {"Expiration": {"Days": 0}}],
+            [EXPIRE | {"Transitions": [{"Days": -1, "StorageClass": "STANDARD"}]}],
             [EXPIRE | {"Expiration": {"Date": DATE.replace(hour=1)}}],
             [EXPIRE | {"NoncurrentVersionExpiration": {"NoncurrentDays": -1}}],
             [EXPIRE | {"NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 101}}],
@@ -84,7 +87,7 @@ def test_an_invalid_configuration_leaves_the_previous_one(s3, bucket):
             [EXPIRE | {"Filter": {"And": {"ObjectSizeGreaterThan": 5, "ObjectSizeLessThan": 5}}}],
         ],
         "MaxMessageLengthExceeded": [[EXPIRE | {"Filter": {"Prefix": "x" * 1000}}] * 300],
-        "NotImplemented": [
+        "InvalidStorageClass": [
             [EXPIRE | {"Transitions": [{"Days": 30, "StorageClass": "GLACIER"}]}],
             [EXPIRE | {"NoncurrentVersionTransitions": [{"NoncurrentDays": 30, "StorageClass": "GLACIER"}]}],
         ],

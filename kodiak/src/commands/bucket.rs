@@ -1,5 +1,6 @@
 //! `kodiak bucket`: enough to give an application a bucket without installing an S3 client.
 
+mod moves;
 mod rewind;
 
 use anyhow::{Context, Result, ensure};
@@ -31,6 +32,8 @@ pub enum BucketCommand {
     },
     /// Return a versioned bucket or prefix to how it was at a point in time. Without --apply, it is a dry run.
     Rewind(rewind::Rewind),
+    /// Change a bucket's storage policy, and move its objects there while clients keep working.
+    Move(moves::Move),
 }
 
 /// A response to ListBuckets.
@@ -59,6 +62,7 @@ struct Bucket {
 pub fn run(command: BucketCommand) -> Result<()> {
     match command {
         BucketCommand::Rewind(arguments) => rewind::run(arguments)?,
+        BucketCommand::Move(arguments) => moves::run(arguments)?,
         BucketCommand::Create { name, target } => {
             // With a slash, the request would overwrite an object.
             ensure!(

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::cloud::Cloud;
-use super::{Code, Finding, Node, agreement, certificates, overload, unlisted};
+use super::{Code, Finding, Node, agreement, certificates, moves, overload, unlisted};
 use crate::config::settings::Settings;
 use crate::control_plane::binding;
 use crate::local::{self, Request};
@@ -70,6 +70,7 @@ impl Sources {
             kodiak_proxy::overload::last_full_backlog(),
             Instant::now(),
         ));
+        facts.findings.extend(moves::failed_transition(&self.losses.store));
         if self.losses.store.has_failing_folds() {
             let problem = "it cannot complete some versioned PUTs. Check its log and its devices";
             facts.findings.push(Code::NODE_PROBLEM.finding(problem.to_owned()));

@@ -73,6 +73,7 @@ codes! {
     VOLUME_WRITES_PENDING = "volume-writes-pending", Degraded;
     CHECKPOINT_FAILING = "checkpoint-failing", Degraded;
     TRANSFER_FAILING = "transfer-failing", Degraded;
+    MOVE_FAILING = "move-failing", Degraded;
     APPLY_FAILING = "apply-failing", Degraded;
     NODE_PROBLEM = "node-problem", Degraded;
     STATE_UNKNOWN = "state-unknown", Degraded;

@@ -10,6 +10,7 @@ mod finding;
 mod gather;
 pub mod margin;
 mod monitor;
+pub(crate) mod moves;
 mod overload;
 mod replicas;
 pub mod stop;

@@ -17,6 +17,7 @@ use self::classes::Class;
 use super::facts::Gathered;
 use super::finding::Severity;
 use super::margin::{Margin, Margins, margins};
+use super::moves::{self, Move};
 use super::{Code, Finding, Node, Transfers, agreement, cloud, disks};
 use crate::checkpoint::scheduler::CheckpointState;
 use crate::config::settings::Settings;
@@ -107,6 +108,8 @@ pub struct Summary {
     objects: Losses,
     /// Missing while the store is unavailable.
     transfers: Option<Transfers>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    moves: Vec<Move>,
     checkpoint: Option<CheckpointState>,
     needs_recovery_kit: bool,
     /// The most severe first.
@@ -154,6 +157,7 @@ impl Summary {
             },
             objects: Losses::of(reports()),
             transfers: None,
+            moves: Vec::new(),
             checkpoint: reports()
                 .filter_map(|it| it.checkpoint.clone())
                 .max_by_key(|it| (it.ended, it.running_seconds)),
@@ -174,6 +178,7 @@ impl Summary {
         if summary.nodes.up > 0 && summary.unavailable_partitions == 0 {
             let transfers = summary.transfers.insert(Transfers::gather(settings));
             summary.findings.append(&mut transfers.findings);
+            summary.add_moves(settings, placement);
         }
 
         summary.conclude();
@@ -208,6 +213,14 @@ impl Summary {
 
     fn add_all(&mut self, code: Code, messages: impl IntoIterator<Item = String>) {
         messages.into_iter().for_each(|message| self.add(code, message));
+    }
+
+    fn add_moves(&mut self, settings: &Settings, placement: &Placement) {
+        if placement.objects.len() > 1 && self.may_fail.can_survey {
+            let (moves, findings) = moves::gather(settings, placement);
+            self.moves = moves;
+            self.findings.extend(findings);
+        }
     }
 
     fn add_objects(&mut self) {

@@ -41,6 +41,8 @@ pub enum Request {
     Facts,
     /// The result is the report of each import and replication.
     Transfers,
+    /// The result is the report of each unfinished bucket move.
+    Moves,
     /// The result is an `Inspection` without its findings, which come before it.
     Check { deep: bool },
     /// The result is [`Contents`].
@@ -140,6 +142,7 @@ pub fn ask_with_findings<T: DeserializeOwned>(
         | Request::Survey(_)
         | Request::Facts
         | Request::Transfers
+        | Request::Moves
         | Request::Contents
         | Request::Stock => Some(STATUS_TIMEOUT),
         Request::PendingSettings | Request::Record { .. } => Some(RECORD_TIMEOUT),

@@ -81,6 +81,7 @@ async fn perform(stream: &mut UnixStream, sources: &Arc<Sources>, devices: &Devi
         Request::Stock => json!(sources.stock().await?),
         Request::Facts => json!(sources.facts().await),
         Request::Transfers => crate::health::Transfers::reports(sources).await?,
+        Request::Moves => json!(crate::health::moves::reports(sources).await?),
         Request::Check { deep } => check(stream, sources, deep).await?,
         Request::Contents => json!(contents(devices).await?),
         Request::Checkpoint => {

@@ -18,7 +18,7 @@ use crate::config::settings::Settings;
 const DEVICE_POLL: Duration = Duration::from_millis(250);
 const UPGRADE_POLL: Duration = Duration::from_secs(3);
 
-/// Starts the devices' queues, lifecycle rules, garbage collection, audit and repair. Without the storage role this
+/// Starts the devices' queues, lifecycle rules, bucket moves, garbage collection, audit and repair. Without the storage role this
 /// starts only the jobs that belong to the node's own writes.
 pub fn start(
     settings: &Settings,
@@ -44,6 +44,7 @@ pub fn start(
         ..Waits::default()
     };
     store.run_workers(&own, &[], (&**jobs, repair.queue_rate), waits, stopped);
+    store.run_moves(repair.rate, stopped);
     kodiak_proxy::s3::run_lifecycle(store, jobs, stopped);
     let repairer = repairer(settings, store, jobs);
     repairer.observe(node);

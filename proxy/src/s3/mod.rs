@@ -26,6 +26,7 @@ mod lifecycle;
 mod lock;
 mod logging;
 mod minio;
+mod moves;
 mod multipart;
 mod notification;
 mod object;
@@ -75,13 +76,15 @@ pub use auth::client::AdminClient;
 pub use iam::{CHECK_ACCESS_ROUTE, CREDENTIALS_ROUTE, IMPORT_USERS_ROUTE, Issuers, WebTokenError};
 pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
 pub use minio::HealthCheck;
+pub use moves::ROUTE as MOVE_ROUTE;
 pub use remote::{Remote, Transport};
 pub use rewind::ROUTE as REWIND_ROUTE;
 pub use website::WebsiteSettings;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 const HOST_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
-const ADMIN_ROUTES: [&str; 13] = [
+const ADMIN_ROUTES: [&str; 14] = [
+    MOVE_ROUTE,
     USAGE_ROUTE,
     TRACE_ROUTE,
     TOP_ROUTE,
@@ -276,6 +279,9 @@ impl S3Front {
         }
         if call.has(transfer::ROUTE) {
             return Box::pin(self.manage_transfers(call, body)).await;
+        }
+        if call.has(MOVE_ROUTE) {
+            return Box::pin(self.manage_moves(call, body)).await;
         }
         if call.has(EXPLAIN_ROUTE) {
             return Box::pin(self.explain(call, body)).await;

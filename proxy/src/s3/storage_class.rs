@@ -1,17 +1,19 @@
-//! Storage classes: a bucket's storage policy, as S3 says it.
+//! Storage classes: storage policies, as S3 says them.
 //!
 //! The default policy is `STANDARD`, any other is known by its name in upper case, `-` as `_`. A bucket gets
 //! its policy when it is made: by `x-amz-storage-class`, or as Ceph has it by a location constraint
-//! `REGION:policy`. Objects have their bucket's.
+//! `REGION:policy`. Objects have their bucket's, unless a write or a lifecycle rule chooses another.
 
 use http::StatusCode;
-use kodiak_storage_api::{Policies, PolicyIndex, PolicyLabel};
+use kodiak_storage_api::{Directory, Policies, PolicyIndex, PolicyLabel};
 
 use super::S3Front;
 use super::call::Call;
 use super::error::S3Error;
+use crate::access::account_of;
+use crate::store::{DataLocation, OpenObject, Stored, data_policy};
 
-const HEADER: &str = "x-amz-storage-class";
+pub(super) const HEADER: &str = "x-amz-storage-class";
 pub(super) const STANDARD: &str = "STANDARD";
 
 /// The storage class of a policy.
@@ -31,24 +33,68 @@ fn find<'p>(policies: &'p Policies, class: &str) -> Option<(PolicyIndex, &'p Pol
     }
 }
 
+pub(super) fn policy_of(policies: &Policies, class: &str) -> Option<PolicyIndex> {
+    find(policies, class).map(|(index, _)| index)
+}
+
 impl S3Front {
     /// The storage class of a policy.
     pub(super) fn class(&self, policy: PolicyIndex) -> String {
         class_of(&self.store.policies(), policy)
     }
 
-    /// Refuses an object that asks for another class than its bucket's. `STANDARD`, which many tools say
-    /// unasked, means the bucket's. So does `REDUCED_REDUNDANCY`, MinIO's only other class.
-    pub(super) fn check_class(&self, call: &Call, policy: PolicyIndex) -> Result<(), S3Error> {
-        let policies = self.store.policies();
-        match call.header(HEADER) {
-            None | Some(STANDARD | "REDUCED_REDUNDANCY") => Ok(()),
-            Some(asked) if find(&policies, asked).is_some_and(|(index, _)| index == policy) => Ok(()),
-            Some(_) => Err(invalid(format!(
-                "The storage class is not valid: this bucket uses {}.",
-                class_of(&policies, policy)
-            ))),
+    /// The storage class that a read reports. `object` may be the target of a symlink in `bucket`.
+    pub(super) fn class_of_object(&self, bucket: Option<&Directory>, object: &OpenObject) -> String {
+        let policy = match bucket.filter(|bucket| bucket.name == object.path().container_path()) {
+            Some(bucket) => self.store.object_policy(bucket, Stored::of_record(object.record())),
+            None => DataLocation::of(&object.record().listing).named().unwrap_or(object.policy()),
+        };
+        self.class(policy)
+    }
+
+    /// The policy that a write asks for, unless that is its bucket's. `STANDARD`, which many tools say unasked, means
+    /// the bucket's. So does `REDUCED_REDUNDANCY`, MinIO's only other class.
+    pub(super) async fn requested_class(
+        &self,
+        call: &Call,
+        bucket: &Directory,
+    ) -> Result<Option<PolicyIndex>, S3Error> {
+        let class = match call.header(HEADER) {
+            None | Some(STANDARD | "REDUCED_REDUNDANCY") => return Ok(None),
+            Some(class) => class,
+        };
+        if policy_of(&self.store.policies(), class) == Some(data_policy(bucket)) {
+            return Ok(None);
         }
+        Box::pin(self.usable_class(account_of(bucket), bucket.policy, class)).await.map(Some)
+    }
+
+    /// The policy of a class, if objects whose records are in the policy `own` can have it.
+    pub(super) async fn usable_class(
+        &self,
+        account: &str,
+        own: PolicyIndex,
+        class: &str,
+    ) -> Result<PolicyIndex, S3Error> {
+        let policies = self.store.policies();
+        let is_usable = |policy: PolicyIndex, label: &PolicyLabel| {
+            policy == own || !label.deprecated && self.store.require_strict(own, policy).is_ok()
+        };
+        let Some((policy, _)) = find(&policies, class).filter(|(policy, label)| is_usable(*policy, label))
+        else {
+            let usable = policies.iter().filter(|(policy, label)| is_usable(*policy, label));
+            let names: Vec<String> = usable.map(|(policy, _)| class_of(&policies, policy)).collect();
+            let names = names.join(", ");
+            return Err(invalid(format!("The storage class is not valid. This bucket can use: {names}.")));
+        };
+
+        self.store.require_moves().await?;
+        if self.store.has_policy_quota(account, policy).await? {
+            return Err(invalid(format!(
+                "The account has a quota in the storage class {class}, which counts whole buckets. Use a bucket of that class."
+            )));
+        }
+        Ok(policy)
     }
 
     /// The policy of a bucket that is to be made.

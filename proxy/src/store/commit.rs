@@ -14,7 +14,7 @@ use kodiak_storage_api::{
 
 use super::register::{Draft, Register};
 use super::versions::is_versioned_head;
-use super::{Mode, NewObject, Precondition, Staged, Store, StoreError, WriteError};
+use super::{DataLocation, Mode, NewObject, Precondition, Staged, Store, StoreError, WriteError};
 use crate::observe::record::carry;
 
 /// Stored with an object whose metadata was changed: when it was written.
@@ -29,8 +29,7 @@ impl Store {
         condition: Precondition,
     ) -> Result<ObjectRecord, StoreError> {
         let record = staged.record(object.clone());
-        let (path, policy, inline) =
-            (staged.path.clone(), staged.blocks.policy, std::mem::take(&mut staged.inline));
+        let (path, policy, inline) = (staged.path.clone(), staged.policy, std::mem::take(&mut staged.inline));
         let change = Change { path, policy, inline, at: None, given: object.timestamp, condition };
         let store = self.clone();
         self.finish_even_if_dropped(async move {
@@ -116,7 +115,9 @@ impl Store {
         let swapped = register.swap(true, |seen| {
             versioned = is_versioned_head(seen);
             let (mut record, inline) = self.visible(seen.filter(|_| !versioned).cloned())?;
+            let location = DataLocation::of(&record.listing);
             edit(&mut record)?;
+            location.write(&mut record.listing);
             Ok(Draft { inline: inline.into_iter().collect(), version: Version::Live(record), at: None })
         });
         let swapped = swapped.await;

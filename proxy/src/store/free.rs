@@ -23,7 +23,9 @@ pub(super) type ByObject = HashMap<(ObjectPath, PolicyIndex), HashSet<DataId>>;
 struct Candidate {
     id: WorkId,
     path: ObjectPath,
+    /// The policy of the record.
     policy: PolicyIndex,
+    block_policy: PolicyIndex,
     replaced: Timestamp,
     extents: Vec<Extent>,
     /// For a part, the object that may have taken over each extent.
@@ -67,19 +69,29 @@ impl Store {
     }
 
     fn candidate(&self, WorkItem { id, work }: WorkItem) -> Option<Candidate> {
-        let Work::Free { path, policy, extents } = work else { return None };
+        let Work::Free { path, policy, mut extents } = work else { return None };
+        let block_policy = Extent::take_policy(&mut extents).unwrap_or(policy);
         let replaced = id.replaced_at().unwrap_or_else(|| self.clock.now());
-        Some(Candidate { id, path, policy, replaced, extents, heirs: HashMap::new(), outcome: Ok(true) })
+        Some(Candidate {
+            id,
+            path,
+            policy,
+            block_policy,
+            replaced,
+            extents,
+            heirs: HashMap::new(),
+            outcome: Ok(true),
+        })
     }
 
     /// Returns false if a write that may name the extents is still undecided.
     async fn check_writes_and_parts(&self, item: &mut Candidate) -> Result<bool, StoreError> {
-        let Candidate { path, policy, replaced, extents, heirs, .. } = item;
+        let Candidate { path, policy, block_policy, replaced, extents, heirs, .. } = item;
         if !Box::pin(Register::of(self, path, *policy)?.close(*replaced)).await? {
             return Ok(false);
         }
-        *extents = self.without_parts(path, *policy, std::mem::take(extents)).await?;
-        *heirs = self.heirs_of_part(path, *policy, extents).await?;
+        *extents = self.without_parts(path, *policy, *block_policy, std::mem::take(extents)).await?;
+        *heirs = self.heirs_of_part(path, *policy, *block_policy, extents).await?;
         Ok(true)
     }
 
@@ -100,7 +112,7 @@ impl Store {
         if self.is_being_read(*policy, extents, heir, *replaced).await {
             return Ok(false);
         }
-        self.delete_extents(*policy, extents).await.map(|()| true)
+        self.delete_extents(item.block_policy, extents).await.map(|()| true)
     }
 
     /// Both steps for a single part.
@@ -111,7 +123,7 @@ impl Store {
         policy: PolicyIndex,
         mut extents: Vec<Extent>,
     ) -> Result<Vec<Extent>, StoreError> {
-        let heirs = self.heirs_of_part(part, policy, &mut extents).await?;
+        let heirs = self.heirs_of_part(part, policy, policy, &mut extents).await?;
         self.without_inherited(&heirs, policy, extents, &mut ByObject::new()).await
     }
 }

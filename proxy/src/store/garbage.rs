@@ -20,12 +20,18 @@
 //!   devices comes back. So before its blocks count as garbage, the owner's names are settled: a majority holds what
 //!   is newest at a ballot that it promised after all of them. (A version record is not: its name is not known. It is
 //!   written after a journal record that names the same extents, or else, in a mixed cluster, was never acknowledged.)
+//! - *Other policies.* A block may be in another policy than the records of its owner. The stored owner then names their
+//!   policy, and they are read there. A [move](super::moves) is an upload: its blocks have new IDs, and its commit has the
+//!   same time limit. It changes a version record without a journal record, so that version is the owner of the new blocks,
+//!   and is settled and read like a part. The old blocks are named until the move is chosen, and never again afterwards,
+//!   because every later change keeps the layout that it finds.
 //! - *Copies.* All of this is said of the upload, so it is said of the block's copies on other devices too, however
 //!   young those are, and they are deleted with it.
 //! - *In doubt nothing is deleted:* too few replicas answer (in a policy that is `available`, any device that
 //!   may have the record; such containers keep no versions), an owner of an unknown kind, a change meanwhile.
 
 mod collector;
+mod owner;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -38,6 +44,8 @@ use kodiak_storage_api::{
 use tokio::time::Instant;
 
 pub use collector::{Collector, GarbageCursor};
+pub(super) use owner::{owner, stored_owner};
+use owner::{parse, read_owner, upload_of};
 
 use super::free::ByObject;
 use super::register::Register;
@@ -56,33 +64,6 @@ const VERSIONS: usize = 100_000;
 
 /// Stored with a multipart upload once its completion has begun: the timestamp that its object will have.
 pub(crate) const COMPLETING: &str = "x-object-sysmeta-s3-upload-completing";
-
-/// Joins the path of a part and of the object that it is for, in the owner of its blocks.
-const HEIR: &str = "\0\0";
-
-/// The owner of the blocks of a part: its record's path, and the object that may take them over.
-pub(super) fn owner(part: &ObjectPath, heir: &ObjectPath) -> ObjectPath {
-    let object = format!("{}{HEIR}{heir}", part.object());
-    ObjectPath::new(part.account(), part.container(), &object)
-}
-
-/// The record's path, and the object that may have taken its extents over; none if nobody knows.
-fn parse(owner: &ObjectPath) -> Option<(ObjectPath, ObjectPath)> {
-    if !owner.account().starts_with('\0') {
-        return Some((owner.clone(), owner.clone()));
-    }
-    let (part, heir) = owner.object().split_once(HEIR)?;
-    let part = ObjectPath::new(owner.account(), owner.container(), part);
-    Some((part, ObjectPath::parse(heir).ok()?))
-}
-
-/// The multipart upload that a part belongs to. `None` if the path is not that of a part.
-fn upload_of(part: &ObjectPath, object: &ObjectPath) -> Option<ObjectPath> {
-    let account = part.account().strip_prefix(super::PARTS)?;
-    let (id, _) = part.object().split_once('\0')?;
-    let name = format!("{}\0{id}", object.object());
-    Some(ObjectPath::new(&format!("{}{account}", super::UPLOADS), part.container(), &name))
-}
 
 /// What owners' records name, for a while.
 struct Owners {
@@ -118,9 +99,10 @@ impl Store {
         let Some(info) = holder.node.block_infos(holder.device, vec![key]).await?.pop().flatten() else {
             return Ok(None);
         };
-        Ok(match self.ask_owner(&info.owner, key.policy).await {
+        let (owner, policy) = read_owner(info.owner, key.policy);
+        Ok(match self.ask_owner(&owner, policy).await {
             Ok(Some(named)) if !named.contains(&key.data) => None,
-            _ => Some(parse(&info.owner).map_or(info.owner, |(_, object)| object_of(&object))),
+            _ => Some(parse(&owner).map_or(owner, |(_, object)| object_of(&object))),
         })
     }
 
@@ -143,7 +125,7 @@ impl Store {
             };
             let written = info.written.micros();
             let verdict = if written < window.written.end {
-                self.is_garbage(&key, &info.owner, owners).await
+                self.is_garbage(&key, info.owner, owners).await
             } else {
                 None
             };
@@ -166,11 +148,12 @@ impl Store {
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
+        block_policy: PolicyIndex,
         extents: Vec<Extent>,
     ) -> Result<Vec<Extent>, StoreError> {
         let mut free = Vec::with_capacity(extents.len());
         for extent in extents {
-            let owner = self.owner_of(policy, &extent).await?;
+            let owner = self.owner_of(block_policy, &extent).await?;
             let mut named = HashSet::new();
             if let Some((part, object)) = owner.as_ref().and_then(parse).filter(|(part, _)| part != path) {
                 let stored = self.newest_of_all(&part, policy).await?;
@@ -194,6 +177,7 @@ impl Store {
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
+        block_policy: PolicyIndex,
         extents: &mut Vec<Extent>,
     ) -> Result<HashMap<DataId, ObjectPath>, StoreError> {
         let mut heirs = HashMap::new();
@@ -201,7 +185,8 @@ impl Store {
             return Ok(heirs);
         }
         for extent in std::mem::take(extents) {
-            if let Some(owner) = self.owner_of(policy, &extent).await?.filter(|owner| parse(owner).is_some())
+            if let Some(owner) =
+                self.owner_of(block_policy, &extent).await?.filter(|owner| parse(owner).is_some())
             {
                 // In doubt the blocks are left to the garbage collector.
                 let asked = self.ask_record(&owner, policy).await?;
@@ -263,7 +248,7 @@ impl Store {
             match replica.node.block_infos(replica.device, vec![key]).await {
                 Ok(infos) => {
                     if let Some(info) = infos.into_iter().flatten().next() {
-                        return Ok(Some(info.owner));
+                        return Ok(Some(read_owner(info.owner, key.policy).0));
                     }
                 }
                 Err(error) => failure = Some(error),
@@ -287,13 +272,14 @@ impl Store {
     }
 
     /// `None` in doubt.
-    async fn is_garbage(&self, key: &BlockKey, owner: &ObjectPath, owners: &mut Owners) -> Option<bool> {
+    async fn is_garbage(&self, key: &BlockKey, stored: ObjectPath, owners: &mut Owners) -> Option<bool> {
+        let (owner, policy) = read_owner(stored, key.policy);
         for settle in [false, true] {
-            let named = self.named_by(owner, key.policy, settle, owners).await?;
+            let named = self.named_by(&owner, policy, settle, owners).await?;
             if named.settled || named.uploads.contains(&key.data) {
                 let is_unnamed = !named.uploads.contains(&key.data);
                 let is_certain =
-                    !is_unnamed || self.would_find_every_name(owner, key.policy).await.unwrap_or(false);
+                    !is_unnamed || self.would_find_every_name(&owner, policy).await.unwrap_or(false);
                 return is_certain.then_some(is_unnamed);
             }
         }
@@ -492,15 +478,6 @@ mod tests {
         let (tree, partitions) = (Tree::Blocks(POLICY), Partitions::all(0).collect());
         node.adopt(&[Assignment { tree, power: 0, partitions, begins: Begins::Lacking, alone: true }]).await;
         assert!(matches!(freed().await, Err(StoreError::Unavailable(_))));
-    }
-
-    #[test]
-    fn an_owner_names_the_part_and_the_object_it_is_for() {
-        let part = ObjectPath::new("\0parts\0a", "b", "id\x0000007");
-        let object = ObjectPath::new("a", "b", "key/with/slashes");
-        assert_eq!(parse(&owner(&part, &object)), Some((part.clone(), object.clone())));
-        assert_eq!(parse(&object), Some((object.clone(), object)));
-        assert_eq!(parse(&part), None, "nobody knows which object a part alone is for");
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,11 +9,12 @@ mod tombstones;
 use std::collections::BTreeMap;
 
 use kodiak_storage_api::{
-    Entry, Home, ListQuery, NodeError, Page, PolicyIndex, Replica, ShardMap, Stats, Timestamp,
+    Entry, Home, ListQuery, NodeError, Page, PolicyIndex, Replica, Row, ShardMap, Stats, Timestamp,
 };
 
 use self::tombstones::{Rounds, first_disputed};
 use super::shards::Part;
+use super::versions::versions_container;
 use super::{Store, StoreError, quorum};
 use crate::observe::record::Timer;
 
@@ -53,18 +54,30 @@ impl Store {
     pub async fn policy_totals(&self, account: &str) -> Result<BTreeMap<PolicyIndex, Stats>, StoreError> {
         let mut totals: BTreeMap<PolicyIndex, Stats> = BTreeMap::new();
         let mut query = ListQuery { limit: TOTALS_PAGE, ..ListQuery::default() };
+        // Versions count in the policy of their container, which may have moved. Their entries come first.
+        let mut versions = BTreeMap::new();
+        let mut add = |row: &Row, policy_of: &Row| {
+            let policy = policy_of.extra("policy").and_then(|index| index.parse().ok()).unwrap_or(0);
+            let stats = totals.entry(PolicyIndex(policy)).or_default();
+            stats.rows += 1;
+            stats.objects += row.objects;
+            stats.bytes += row.bytes;
+        };
+        let hidden = versions_container("");
         loop {
             let page = self.list_all_containers(account, query.clone()).await?;
             for entry in &page.entries {
                 let Entry::Row(row) = entry else { continue };
-                let policy = row.extra("policy").and_then(|index| index.parse().ok()).unwrap_or(0);
-                let stats = totals.entry(PolicyIndex(policy)).or_default();
-                stats.rows += 1;
-                stats.objects += row.objects;
-                stats.bytes += row.bytes;
+                if let Some(container) = row.name.strip_prefix(&hidden) {
+                    versions.insert(container.to_owned(), row.clone());
+                    continue;
+                }
+                add(row, row);
+                versions.remove(&row.name).inspect(|versions| add(versions, row));
             }
             query.marker = page.entries.last().map(|entry| entry.name().to_owned());
             if !page.truncated || query.marker.is_none() {
+                versions.values().for_each(|row| add(row, row));
                 return Ok(totals);
             }
         }

@@ -29,6 +29,7 @@ mod listing;
 mod locks;
 mod md5;
 mod missing_record;
+mod moves;
 mod names;
 mod nearest;
 mod object_lock;
@@ -65,6 +66,7 @@ use tokio::time::timeout;
 
 pub use accounts::{PARTS, UPLOADS};
 pub use affinity::{ReadAffinity, WriteAffinity};
+pub(crate) use buckets::has_policy;
 pub(crate) use commit::written_at;
 pub use encryption::{EncryptionSettings, KeyError, KeyVersion};
 pub use error::StoreError;
@@ -78,6 +80,8 @@ pub use integrity::{Finding, Inspection};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use lifecycle::LifecycleSettings;
 pub(crate) use lifecycle::Scheduled;
+pub use moves::{Amount, MovePlan, MoveReport};
+pub(crate) use moves::{DataLocation, Outcome as MoveOutcome, Stored, Target, Throttle, data_policy};
 pub use names::{AdoptError, BucketNames, NameCollision};
 pub(crate) use names::{is_user_account, valid_bucket_name};
 pub(crate) use object_lock::{
@@ -216,6 +220,7 @@ pub struct Store {
     living: Living,
     events: events::Events,
     transfers: transfer::Transfers,
+    moves: moves::Moves,
     pub(crate) bucket_logs: crate::logging::Buffer,
     unlimited: quota::Unlimited,
     reaper: ArcSwap<ReaperSettings>,
@@ -331,6 +336,7 @@ impl Store {
             living: Living::default(),
             events: events::Events::default(),
             transfers: Default::default(),
+            moves: Default::default(),
             bucket_logs: Default::default(),
             unlimited: quota::Unlimited::default(),
             reaper: ArcSwap::default(),

@@ -18,7 +18,7 @@ use super::readers::Reading;
 use super::register::Register;
 use super::transfer::{is_stub, may_be_imported};
 use super::versions::{KeyState, WhichVersion, is_versioned_head};
-use super::{ByteStream, Store, StoreError};
+use super::{ByteStream, DataLocation, Store, StoreError};
 use crate::http::Payload;
 
 /// An object that is being read. Its bytes are those of one version, whatever happens meanwhile.
@@ -81,7 +81,9 @@ impl Store {
     ) -> OpenObject {
         let reading = match &record.layout {
             Layout::Inline | Layout::Version(_) => None,
-            Layout::Extents(extents) => Some(Reading::new(self, path, policy, extents)),
+            Layout::Extents(extents) => {
+                Some(Reading::new(self, path, policy, record.block_policy(), extents))
+            }
         };
         let (store, path) = (self.clone(), path.clone());
         OpenObject {
@@ -243,17 +245,18 @@ impl OpenObject {
         range: Range<u64>,
         memory: Option<&DownloadMemory>,
     ) -> ByteStream {
-        let policy = self.policy;
-        let reading =
-            self.reading.clone().unwrap_or_else(|| Reading::new(&self.store, &self.path, policy, extents));
+        let blocks = self.record.block_policy();
+        let begin = || Reading::new(&self.store, &self.path, self.policy, blocks, extents);
+        let reading = self.reading.clone().unwrap_or_else(begin);
         let key = self.key.clone();
+        let mask = DataLocation::of(&self.record.listing).mask;
         let read = move |piece: Piece| {
             let reading = reading.clone();
-            let decode = decrypt::decoder(key.clone(), &piece);
+            let decode = decrypt::decoder(key.clone(), mask, &piece);
             async move { reading.read(piece).await.and_then(decode) }
         };
         let mut pieces = Pieces::new(extents.to_vec(), range);
-        if matches!(self.store.map().codec(policy), Ok(Some(_))) {
+        if matches!(self.store.map().codec(blocks.unwrap_or(self.policy)), Ok(Some(_))) {
             pieces = pieces.of_fragments(self.store.reconstructions.are_recent());
         }
         match memory {

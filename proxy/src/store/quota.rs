@@ -10,7 +10,7 @@ use kodiak_storage_api::{Directory, DirectoryInfo, PolicyIndex};
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
-use super::{PARTS, Store, StoreError};
+use super::{PARTS, Store, StoreError, data_policy};
 
 /// The older name of an account's byte quota.
 pub(crate) const LEGACY: &str = "x-account-meta-quota-bytes";
@@ -71,7 +71,24 @@ impl Store {
         if growth.by_admin || self.unlimited.holds(account) {
             return Ok(true);
         }
-        Box::pin(self.fits_account(account, container.policy, growth)).await
+        Box::pin(self.fits_account(account, data_policy(container), growth)).await
+    }
+
+    /// Whether an account has a quota in a policy. Such a quota counts whole containers.
+    pub(crate) async fn has_policy_quota(
+        &self,
+        account: &str,
+        policy: PolicyIndex,
+    ) -> Result<bool, StoreError> {
+        if self.unlimited.holds(account) {
+            return Ok(false);
+        }
+        let directory = match self.account(account).await {
+            Err(StoreError::NoAccount) => return Ok(false),
+            info => info?.directory,
+        };
+        let quota = |kind| limit(&directory, &format!("{STORED}{kind}-policy-{}", policy.0));
+        Ok(quota("bytes").or(quota("count")).is_some())
     }
 
     /// False if neither the container nor its account has a quota.

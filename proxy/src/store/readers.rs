@@ -40,6 +40,7 @@ pub(super) struct Readers {
 pub(super) struct Reading {
     store: Arc<Store>,
     path: ObjectPath,
+    /// The policy of the blocks. Leases are in that of the record.
     policy: PolicyIndex,
     data: Vec<DataId>,
     renewals: Vec<JoinHandle<()>>,
@@ -51,6 +52,7 @@ impl Reading {
         store: &Arc<Store>,
         path: &ObjectPath,
         policy: PolicyIndex,
+        block_policy: Option<PolicyIndex>,
         extents: &[Extent],
     ) -> Arc<Reading> {
         let data: Vec<DataId> = extents.iter().map(|extent| extent.data).collect();
@@ -66,7 +68,7 @@ impl Reading {
         Arc::new(Reading {
             store: store.clone(),
             path: path.clone(),
-            policy,
+            policy: block_policy.unwrap_or(policy),
             data,
             renewals,
             has_begun: false.into(),
@@ -181,7 +183,7 @@ mod tests {
     async fn a_reader_keeps_replaced_blocks_for_a_day() {
         let store = Fixture::with(|_| {}).await.store;
         let extents = [Extent { data: DataId([1; 16]), len: 1 }];
-        let _reading = Reading::new(&store, &ObjectPath::new("a", "c", "o"), POLICY, &extents);
+        let _reading = Reading::new(&store, &ObjectPath::new("a", "c", "o"), POLICY, None, &extents);
         let hours_ago = |hours: u64| Timestamp::from_micros((store.now() - hours * 3600) * 1_000_000, 0);
 
         assert!(store.is_being_read(POLICY, &extents, None, hours_ago(23)).await);

@@ -22,8 +22,10 @@ const JOURNAL: u32 = 2;
 const IAM: u32 = 3;
 /// The level that closes a write before it deletes the write's blocks.
 const CLOSES_WRITES: u32 = 4;
+/// The level that reads, frees and collects blocks in another policy than their record's.
+const MOVES: u32 = 5;
 /// This build's level.
-const LEVEL: u32 = CLOSES_WRITES;
+const LEVEL: u32 = MOVES;
 /// Set once any member has used journal records. From then on every member must, whichever nodes join.
 const JOURNAL_IN_USE: &str = "x-account-sysmeta-version-journal";
 const RETRY: Duration = Duration::from_millis(250);
@@ -52,6 +54,8 @@ struct Peers {
     upgraded: AtomicBool,
     /// The same for [`IAM`].
     current: AtomicBool,
+    /// The same for [`MOVES`].
+    moves: AtomicBool,
     /// A time at which all of them had the level [`CLOSES_WRITES`].
     close_writes_since: OnceLock<Timestamp>,
     /// Whether [`JOURNAL_IN_USE`] has been seen.
@@ -100,6 +104,11 @@ impl Store {
         self.require_level(IAM, feature).await
     }
 
+    /// [`Store::require_upgraded`] for blocks outside their bucket's policy.
+    pub(crate) async fn require_moves(&self) -> Result<(), StoreError> {
+        self.require_level(MOVES, "storage classes for objects and moves between policies").await
+    }
+
     /// Fails until every member has this build's level. It reads the levels on each call.
     pub(crate) async fn require_latest_level(&self, feature: &str) -> Result<(), StoreError> {
         let known = self.upgrade.0.load_full();
@@ -114,7 +123,11 @@ impl Store {
 
     async fn require_level(&self, level: u32, feature: &str) -> Result<(), StoreError> {
         let known = self.upgrade.0.load_full();
-        let seen = if level == PROTECTIONS { &known.upgraded } else { &known.current };
+        let seen = match level {
+            PROTECTIONS => &known.upgraded,
+            MOVES => &known.moves,
+            _ => &known.current,
+        };
         if known.peers.is_empty() || seen.load(Ordering::Relaxed) {
             return Ok(());
         }

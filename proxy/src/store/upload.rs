@@ -22,7 +22,7 @@ use super::commit::new_record;
 use super::encryption::chunks;
 use super::md5::{self, Hashers, Md5Chain, Md5Stream};
 use super::partial::{Partial, Position};
-use super::{ByteStream, NewObject, SharedStore, Store, StoreError, garbage};
+use super::{ByteStream, DataLocation, NewObject, SharedStore, Store, StoreError, UPLOADS, garbage};
 use crate::observe::record::carry;
 use encrypt::Encrypting;
 
@@ -40,6 +40,9 @@ const BLOCKS_AT_ONCE: usize = 4;
 pub struct Upload {
     blocks: Blocks,
     path: ObjectPath,
+    /// The policy of the record.
+    policy: PolicyIndex,
+    location: DataLocation,
     /// What the blocks are for, told to whoever finds them without a record.
     owner: ObjectPath,
     inline_max: usize,
@@ -88,6 +91,9 @@ impl DataIds {
 /// A complete upload.
 pub struct Staged {
     pub(super) path: ObjectPath,
+    /// The policy of the record.
+    pub(super) policy: PolicyIndex,
+    location: DataLocation,
     pub(super) blocks: Blocks,
     pub(super) inline: Vec<Bytes>,
     pub(super) layout: Layout,
@@ -100,7 +106,7 @@ pub struct Staged {
 /// The blocks of an upload; deletes them when it is dropped, unless a record has taken them over.
 pub(super) struct Blocks {
     store: SharedStore,
-    pub(super) policy: PolicyIndex,
+    policy: PolicyIndex,
     data: DataId,
     begun: u32,
     since: Instant,
@@ -115,21 +121,23 @@ impl Store {
         self.data_ids.next().0
     }
 
+    /// The largest body that a policy keeps with its record.
+    pub(super) fn inline_max(&self, policy: PolicyIndex) -> usize {
+        if self.map().codec(policy).is_ok_and(|codec| codec.is_some()) { CUT_FROM } else { INLINE_MAX }
+    }
+
     /// Begins an upload. `policy` is the container's. With `always_blocks`, even a small body goes to
     /// blocks (multipart parts, which are assembled).
     pub fn upload(self: &Arc<Self>, path: ObjectPath, policy: PolicyIndex, always_blocks: bool) -> Upload {
         let blocks = Blocks::new(self, policy);
-        let is_cut = self.map().codec(policy).is_ok_and(|codec| codec.is_some());
-        let inline_max = match (always_blocks, is_cut) {
-            (true, _) => 0,
-            (false, true) => CUT_FROM,
-            (false, false) => INLINE_MAX,
-        };
+        let inline_max = if always_blocks { 0 } else { self.inline_max(policy) };
         Upload {
             blocks,
             encrypting: Encrypting::by_default(self, &path),
             owner: path.clone(),
             path,
+            policy,
+            location: DataLocation::default(),
             inline_max,
             pending: Vec::new(),
             tiny: BytesMut::new(),
@@ -164,6 +172,22 @@ impl Upload {
     pub fn part_of(mut self, object: &ObjectPath) -> Upload {
         self.owner = garbage::owner(&self.path, object);
         self
+    }
+
+    /// Puts the blocks where `location` says. Call it before the first write.
+    #[must_use]
+    pub(crate) fn at(mut self, location: DataLocation) -> Upload {
+        if location != DataLocation::default() {
+            self.blocks.policy = location.blocks(self.policy);
+            self.inline_max = self.inline_max.min(self.blocks.store.inline_max(self.blocks.policy));
+            self.location = location;
+        }
+        self
+    }
+
+    /// The owner that is stored with the blocks.
+    fn stored_owner(&self) -> ObjectPath {
+        garbage::stored_owner(&self.owner, self.policy, self.blocks.policy)
     }
 
     /// Bytes taken so far.
@@ -243,7 +267,8 @@ impl Upload {
                 None => {
                     let Blocks { store, policy, begun, .. } = &self.blocks;
                     let position = if *begun == 0 { Position::First } else { Position::Later };
-                    let partial = Box::pin(Partial::begin(store, *policy, &self.owner, position)).await?;
+                    let owner = self.stored_owner();
+                    let partial = Box::pin(Partial::begin(store, *policy, &owner, position)).await?;
                     self.partial.insert(Box::new(partial))
                 }
             };
@@ -288,8 +313,12 @@ impl Upload {
             None => Vec::new(),
             Some(_) => Box::pin(self.seal(&mut inline)).await?,
         };
+        // The record of a multipart upload has no blocks, but says where those of its parts go.
+        let is_placed = layout != Layout::Inline || self.path.account().starts_with(UPLOADS);
         Ok(Staged {
             path: self.path,
+            policy: self.policy,
+            location: if is_placed { self.location } else { self.location.without_blocks() },
             blocks: self.blocks,
             inline,
             layout,
@@ -305,8 +334,7 @@ impl Upload {
         let (digest, data) = Box::pin(partial.finish()).await?.freeze();
         self.blocks.drain(BLOCKS_AT_ONCE - 1).await?;
         if self.blocks.begun == 0 && !self.blocks.data.is_urgent() {
-            let allowed =
-                Box::pin(self.blocks.store.require_space_for_record(&self.path, self.blocks.policy));
+            let allowed = Box::pin(self.blocks.store.require_space_for_record(&self.path, self.policy));
             // Without this block the upload must not be finished.
             allowed.await.inspect_err(|_| self.md5 = None)?;
         }
@@ -322,7 +350,7 @@ impl Upload {
         };
         let (hashed, next) = oneshot::channel();
         self.md5 = Some(Md5Chain::Pending(next));
-        let (store, policy, owner) = (self.blocks.store.clone(), self.blocks.policy, self.owner.clone());
+        let (store, policy, owner) = (self.blocks.store.clone(), self.blocks.policy, self.stored_owner());
         let id = (self.blocks.data, self.blocks.begun);
         self.blocks.begun += 1;
         let cipher = self.cipher().filter(|_| !md5.is_off()).cloned();
@@ -460,6 +488,7 @@ impl Staged {
     /// The record that stores this upload as `object`.
     pub(super) fn record(&self, mut object: NewObject) -> ObjectRecord {
         object.replace_encryption(self.encryption.clone());
+        self.location.write(&mut object.listing);
         let etag = object.etag.take().unwrap_or_else(|| hex::encode(self.md5));
         new_record(object, etag, self.size, self.layout.clone())
     }

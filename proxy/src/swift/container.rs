@@ -13,7 +13,7 @@ use super::metadata::{self, Kind};
 use super::permissions::makes_public;
 use super::{quota, versions};
 use crate::http::http_date;
-use crate::store::StoreError;
+use crate::store::{StoreError, data_policy, has_policy};
 
 /// Stored with a container so that its newest header tells when it was last written.
 const MODIFIED: &str = "x-container-sysmeta-modified";
@@ -85,7 +85,7 @@ impl SwiftFront {
             .header("x-container-bytes-used", info.stats.bytes)
             .header("x-timestamp", directory.created.to_string())
             .header("last-modified", http_date(modified))
-            .header("x-storage-policy", self.store.policies().name(directory.policy))
+            .header("x-storage-policy", self.store.policies().name(data_policy(directory)))
             .header("accept-ranges", "bytes");
         builder = self.versioning_headers(directory, builder);
         for (name, held) in directory.headers.iter().filter(|(_, held)| !held.value.is_empty()) {
@@ -109,7 +109,7 @@ impl SwiftFront {
         let policy = self.wanted_policy(call)?;
         let existing = match self.store.container(call.account(), call.container()).await {
             Ok(info) => {
-                if policy.is_some_and(|policy| policy != info.directory.policy) {
+                if policy.is_some_and(|policy| !has_policy(&info.directory, policy)) {
                     return Err(SwiftError::status(StatusCode::CONFLICT));
                 }
                 check_merged(&info, Kind::Container, &changes)?;
@@ -119,7 +119,7 @@ impl SwiftFront {
             Err(error) => return Err(error.into()),
         };
         let held = existing.as_ref().map(|info| info.directory.policy);
-        let policy = policy.or(held).unwrap_or_else(|| self.store.policies().default_index());
+        let policy = held.or(policy).unwrap_or_else(|| self.store.policies().default_index());
         if existing.is_none() {
             self.claim_for_creation(call).await?;
         }

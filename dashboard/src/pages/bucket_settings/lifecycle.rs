@@ -23,6 +23,12 @@ const ACTIONS: [(&str, Text); 5] = [
     (UPLOADS, t("Abort uploads after {} days")),
 ];
 
+const TRANSITIONS: [(&str, Text); 3] = [
+    ("Days", t("Move objects after {} days")),
+    ("Date", t("Move objects from {}")),
+    ("NoncurrentDays", t("Move earlier versions after {} days")),
+];
+
 pub static RULES: Rules = Rules {
     setting: Setting {
         resource: "lifecycle",
@@ -50,13 +56,22 @@ fn worded(element: &Element, wordings: &[(&str, Text)]) -> Vec<String> {
     present.map(|(path, text)| text.with(element.get(path))).collect()
 }
 
+fn transitions(rule: &Element) -> Vec<String> {
+    let moves = rule.all("Transition").chain(rule.all("NoncurrentVersionTransition"));
+    let describe = |action: &Element| {
+        format!("{} → {}", worded(action, &TRANSITIONS).concat(), action.get("StorageClass"))
+    };
+    moves.map(describe).collect()
+}
+
 fn cells(rule: &Element) -> Vec<Cell> {
     let filter = rule.find("Filter/And").or(rule.find("Filter")).unwrap_or(rule);
     let mut conditions = worded(filter, &CONDITIONS);
     conditions.extend(
         filter.all("Tag").map(|tag| t("Tag {}").with(format!("{}={}", tag.get("Key"), tag.get("Value")))),
     );
-    let mut actions = worded(rule, &ACTIONS);
+    let mut actions = transitions(rule);
+    actions.extend(worded(rule, &ACTIONS));
     if rule.get("Expiration/ExpiredObjectDeleteMarker") == "true" {
         actions.push(t("Remove expired delete markers").into());
     }

@@ -34,6 +34,7 @@ const TITLES: &[(&str, Text)] = &[
     ("backup-stopped", t("A backup schedule has stopped")),
     ("volume-writes-pending", t("Volume writes are not stored yet")),
     ("checkpoint-failing", t("Checkpoints need attention")),
+    ("move-failing", t("Objects cannot move to their storage policy")),
     ("transfer-failing", t("An import or replication needs attention")),
     ("node-problem", t("A node reports a problem")),
     ("state-unknown", t("Part of the state is unknown")),

@@ -24,13 +24,12 @@ const ADD: &str = "Examples:
   kodiak cluster policy add gold --replicas 3 --default --data /srv/kodiak
 Accounts, containers and the policies with internal data get as many replicas as match the new policy: five for 4+2.
 If the command is interrupted before `policy list` shows the policy, run it again.
-A container's policy is set at creation, by X-Storage-Policy or the S3 storage class, and cannot change.";
+A container's policy is set at creation, by X-Storage-Policy or the S3 storage class. `kodiak bucket move` changes it.";
 const SET: &str = "Examples:
   kodiak cluster policy set gold --default --data /srv/kodiak
   kodiak cluster policy set Policy-0 --deprecated true --data /srv/kodiak    allow no new containers
   kodiak cluster policy set gold --name fast --data /srv/kodiak
-A policy's erasure code and mode cannot change. Copy the objects to a container with
-another policy instead.";
+A policy's erasure code and mode cannot change. Add another policy, and use `kodiak bucket move` instead.";
 
 /// See `kodiak cluster policy --help`.
 #[derive(Subcommand, Debug)]

@@ -6,8 +6,8 @@ use bytesize::ByteSize;
 use kodiak_dashboard::status::Assessment;
 
 use super::{Class, Count, Health, Repair, Space, Summary, used_percent};
-use crate::health::Transfers;
 use crate::health::margin::{Margin, Margins};
+use crate::health::{Transfers, moves};
 use crate::layout::count;
 
 /// Further findings are only in the JSON.
@@ -108,6 +108,7 @@ impl Summary {
                 ),
             ]);
         }
+        lines.extend(moves::lines(&self.moves));
         lines.extend(self.transfers.iter().flat_map(Transfers::lines));
         lines.extend(self.checkpoint.iter().map(|it| ("Off-site", it.line())));
         lines

@@ -16,7 +16,7 @@ use crate::s3::error::S3Error;
 use crate::s3::iam::declared::Snapshot;
 use crate::s3::storage_class::STANDARD;
 use crate::s3::{S3Front, tags};
-use crate::store::{BucketSetting, LockConfiguration, Period, Versioning};
+use crate::store::{BucketSetting, LockConfiguration, Period, Versioning, data_policy};
 
 impl S3Front {
     pub(super) async fn export_file(&self, call: &Call, snapshot: &Snapshot) -> Result<String> {
@@ -30,8 +30,8 @@ impl S3Front {
             let call = self.bucket_call(call, &name).await?;
             let Some(record) = &call.record else { continue };
             let mut settings = Map::new();
-            if self.class(record.policy) != STANDARD {
-                settings.insert("storage_class".into(), self.class(record.policy).into());
+            if self.class(data_policy(&record)) != STANDARD {
+                settings.insert("storage_class".into(), self.class(data_policy(&record)).into());
             }
             for (field, setting) in SETTINGS {
                 if setting == Setting::Acl && has_swift_grants(record) {

@@ -25,9 +25,12 @@ use crate::s3::access::settings::{acl_conflicts_with_ownership, has_grants};
 use crate::s3::call::{Call, valid_bucket_name};
 use crate::s3::error::S3Error;
 use crate::s3::iam::declared::IamPlan;
+use crate::s3::lifecycle::Lifecycle;
 use crate::store::encryption::{BucketEncryption, Scheme};
 use crate::store::transfer::{Replication, Rules, is_importing};
-use crate::store::{BucketNames, BucketSetting, EventRules, Location, Versioning, refuse_suspension};
+use crate::store::{
+    BucketNames, BucketSetting, EventRules, Location, Versioning, data_policy, has_policy, refuse_suspension,
+};
 
 /// The longest that a remote which does not respond can hold up a start.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,16 +113,16 @@ impl Planner<'_> {
         node.allow_only(&fields)?;
 
         let existing = call.record.as_deref();
-        let mut policy = existing.map_or(self.front.store.policies().default_index(), |bucket| bucket.policy);
+        let mut policy = existing.map_or(self.front.store.policies().default_index(), data_policy);
         let current = self.front.class(policy);
         if let Some(class) = node.get("storage_class").filter(|class| class.text() != Ok(current.as_str())) {
             let mut request = call.clone();
             set_header(&mut request, "x-amz-storage-class", class)?;
             policy = self.front.chosen_policy(&request, None).map_err(|error| class.blame(error))?;
-            if existing.is_some_and(|bucket| bucket.policy != policy) {
-                return Err(
-                    class.error(format!("The bucket has the storage class {current}, which cannot change."))
-                );
+            if existing.is_some_and(|bucket| !has_policy(bucket, policy)) {
+                return Err(class.error(format!(
+                    "The bucket has the storage class {current}. Change it with `kodiak bucket move`."
+                )));
             }
         }
         Ok(existing.cloned().unwrap_or_else(|| Directory {
@@ -283,6 +286,10 @@ impl Planner<'_> {
                 refuse_if(is_blocked, "The policy is public, and the bucket has BlockPublicPolicy enabled.")?;
                 self.iam.check_bucket_policy(self.front, &policy, &plan.call.principal).await?;
                 plan.claims_name |= policy.allows_anonymous();
+            }
+            Setting::Lifecycle => {
+                let lifecycle = stored::<Lifecycle>(self.front, bucket)?;
+                self.front.check_transitions(account, bucket.policy, &lifecycle).await?;
             }
             Setting::Cors | Setting::Website => plan.claims_name = true,
             Setting::Notification => {

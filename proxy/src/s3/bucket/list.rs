@@ -1,6 +1,6 @@
 //! Listings of a bucket, version 1 and 2.
 
-use kodiak_storage_api::{Entry, ListQuery, Page, Row};
+use kodiak_storage_api::{Directory, Entry, ListQuery, Page, PolicyIndex, Row};
 
 use super::list_metadata::ListedMetadata;
 use crate::access::{LISTED_OWNER, Ownership};
@@ -12,19 +12,28 @@ use crate::s3::paging::{decode_token, encode_token, max, url_encoded};
 use crate::s3::response::{encoded, exact_millis, iso_millis, owner, user};
 use crate::s3::xml::Xml;
 use crate::store::transfer::EXACT_TIME;
+use crate::store::{Stored, data_policy};
 
 /// What a listing asks for.
 pub(super) struct Listing<'a> {
+    front: &'a S3Front,
     call: &'a Call,
-    class: String,
+    bucket: &'a Directory,
+    /// The bucket's policy and its class, which most entries have.
+    class: (PolicyIndex, String),
     pub(super) max_keys: usize,
     url: bool,
 }
 
 impl<'a> Listing<'a> {
-    /// `class` is the bucket's.
-    pub(super) fn of(call: &'a Call, class: String) -> Result<Listing<'a>, S3Error> {
-        Ok(Listing { call, class, max_keys: max(call, "max-keys")?, url: url_encoded(call)? })
+    pub(super) fn of(
+        front: &'a S3Front,
+        call: &'a Call,
+        bucket: &'a Directory,
+    ) -> Result<Listing<'a>, S3Error> {
+        let policy = data_policy(bucket);
+        let class = (policy, front.class(policy));
+        Ok(Listing { front, call, bucket, class, max_keys: max(call, "max-keys")?, url: url_encoded(call)? })
     }
 
     pub(super) fn text<'t>(&self, text: &'t str) -> std::borrow::Cow<'t, str> {
@@ -100,7 +109,11 @@ impl<'a> Listing<'a> {
             let writer = row.extra(LISTED_OWNER).filter(|_| !enforced());
             user(xml, "Owner", writer.unwrap_or(self.call.owner_id()));
         }
-        xml.element("StorageClass", &self.class);
+        let (usual, class) = &self.class;
+        match self.front.store.object_policy(self.bucket, Stored::of_row(row)) {
+            policy if policy == *usual => xml.element("StorageClass", class),
+            policy => xml.element("StorageClass", &self.front.class(policy)),
+        }
     }
 
     /// What is shown of a delete marker.
@@ -129,8 +142,8 @@ impl S3Front {
     }
 
     pub(in crate::s3) async fn list_v1(&self, call: &Call) -> Answer {
-        let policy = self.bucket_record(call).await?.policy;
-        let listing = Listing::of(call, self.class(policy))?;
+        let bucket = self.bucket_record(call).await?;
+        let listing = Listing::of(self, call, &bucket)?;
         let marker = call.query("marker").unwrap_or("");
         let page = self.page(&listing, Some(marker.to_owned())).await?;
         let mut xml = Xml::root("ListBucketResult");
@@ -146,8 +159,8 @@ impl S3Front {
     }
 
     pub(in crate::s3) async fn list_v2(&self, call: &Call) -> Answer {
-        let policy = self.bucket_record(call).await?.policy;
-        let listing = Listing::of(call, self.class(policy))?;
+        let bucket = self.bucket_record(call).await?;
+        let listing = Listing::of(self, call, &bucket)?;
         let token = call.query("continuation-token").filter(|token| !token.is_empty());
         let after = call.query("start-after");
         let marker = match token {

@@ -12,7 +12,7 @@ use crate::store::{VersionEntry, VersionMarker, VersionQuery, VersionRow, Versio
 impl S3Front {
     pub(in crate::s3) async fn list_versions(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
-        let listing = Listing::of(call, self.class(bucket.policy))?;
+        let listing = Listing::of(self, call, &bucket)?;
         let (key_marker, query) = query(call, listing.max_keys)?;
         let of = (call.account(), call.bucket());
         let page = self.store.list_versions(of, Versioning::of(&bucket), &query).await?;

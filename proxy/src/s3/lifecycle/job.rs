@@ -15,7 +15,8 @@ use tokio::sync::watch;
 use super::expire::expire;
 use super::rules::{Day, Lifecycle};
 use super::scan::{Candidate, Position, Scan};
-use crate::store::{Scheduled, SharedStore, StoreError};
+use super::transition::{Due, transition};
+use crate::store::{MoveOutcome, Scheduled, SharedStore, StoreError, Throttle};
 
 /// The job belongs to the node and not to a device. Status output shows this name in place of a device.
 const NAME: &str = "lifecycle";
@@ -108,6 +109,7 @@ impl Worker {
     async fn turn(&self, name: &str) -> Result<bool, StoreError> {
         let entry = self.store.scheduled(name).await?;
         let Some((bucket, lifecycle)) = self.rules(name).await? else {
+            self.store.forget_failed_transition(name);
             return self.retire(&entry).await.map(|()| false);
         };
         let now = self.store.confirmed_now();
@@ -127,9 +129,13 @@ impl Worker {
         for candidates in [others, markers] {
             progress.failed |= self.expire_all(name, candidates).await;
         }
+        progress.failed |= self.transition_all(name, page.transitions).await;
         if let Some(position) = page.next {
             let saved = serde_json::to_string(&Progress { position, ..progress }).ok();
             return self.store.reschedule(&entry, 0, saved).await.map(|()| true);
+        }
+        if !progress.failed {
+            self.store.forget_failed_transition(name);
         }
         let midnight = self.day.midnight_after(progress.begun, 0);
         let due = if progress.failed { midnight.min(self.store.confirmed_now() + RETRY) } else { midnight };
@@ -159,6 +165,32 @@ impl Worker {
             candidates.into_iter().map(|candidate| self.expire_one(bucket, candidate)).collect();
         let tallies: Vec<Tally> = stream::iter(attempts).buffer_unordered(CONCURRENCY).collect().await;
         tallies.iter().any(|tally| tally.failed > 0)
+    }
+
+    /// Returns whether any of them must be tried again.
+    async fn transition_all(&self, bucket: &str, transitions: Vec<Due>) -> bool {
+        let throttle = Throttle::new(self.store.default_move_rate());
+        let attempts: Vec<_> =
+            transitions.iter().map(|due| self.transition_one(bucket, due, &throttle)).collect();
+        let tallies: Vec<Tally> = stream::iter(attempts).buffer_unordered(CONCURRENCY).collect().await;
+        tallies.iter().any(|tally| tally.failed + tally.waiting > 0)
+    }
+
+    async fn transition_one(&self, bucket: &str, due: &Due, throttle: &Throttle) -> Tally {
+        self.pace.take(1).await;
+        let mut tally = Tally::default();
+        match Box::pin(transition(&self.store, bucket, due, throttle)).await {
+            Ok(MoveOutcome::Moved) => tally.changed = 1,
+            Ok(MoveOutcome::Overtaken) => tally.waiting = 1,
+            Ok(MoveOutcome::Unneeded) => {}
+            Err(StoreError::PreconditionFailed | StoreError::NoObject | StoreError::NoContainer) => {}
+            Err(error) => {
+                self.store.note_failed_transition(bucket, format!("cannot move {:?}: {error}", due.key));
+                tally.failed = 1;
+            }
+        }
+        self.job.count(tally);
+        tally
     }
 
     async fn expire_one(&self, bucket: &str, candidate: Candidate) -> Tally {

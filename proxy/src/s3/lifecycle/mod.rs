@@ -8,6 +8,7 @@ mod rules;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod transition;
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -69,6 +70,7 @@ impl S3Front {
         let bucket = self.bucket_record(call).await?;
         let mut lifecycle = parse(&self.receive_xml(call, body).await?)?;
         self.permit_rules(call, &bucket, &lifecycle)?;
+        self.check_transitions(call.account(), bucket.policy, &lifecycle).await?;
         lifecycle.transition_minimum = call.header(TRANSITION_MINIMUM).map(str::to_owned);
         if !TRANSITION_MINIMUMS.contains(&transition_minimum(&lifecycle)) {
             let values = TRANSITION_MINIMUMS.join(" or ");

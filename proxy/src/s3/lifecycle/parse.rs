@@ -8,6 +8,7 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
 use super::rules::{Expiration, Filter, Form, Lifecycle, NoncurrentExpiration, Rule};
+use super::transition::{NoncurrentTransition, Transition, TransitionTime};
 use crate::s3::call::MAX_KEY;
 use crate::s3::error::S3Error;
 use crate::s3::xml;
@@ -40,7 +41,7 @@ struct RuleXml {
     #[serde(default)]
     transition: Vec<TransitionXml>,
     #[serde(default)]
-    noncurrent_version_transition: Vec<TransitionXml>,
+    noncurrent_version_transition: Vec<NoncurrentTransitionXml>,
 }
 
 #[derive(Deserialize)]
@@ -92,11 +93,20 @@ struct AbortXml {
     days_after_initiation: i32,
 }
 
-/// Transitions are refused, but an invalid date gets the same error as on AWS.
 #[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(deny_unknown_fields, rename_all = "PascalCase")]
 struct TransitionXml {
+    days: Option<i32>,
     date: Option<String>,
+    storage_class: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "PascalCase")]
+struct NoncurrentTransitionXml {
+    noncurrent_days: i32,
+    newer_noncurrent_versions: Option<i32>,
+    storage_class: String,
 }
 
 /// A rule without an ID gets a random one.
@@ -146,12 +156,13 @@ fn rule(rule: RuleXml) -> Result<Rule, S3Error> {
         abort_days: abort
             .map(|abort| days("DaysAfterInitiation", abort.days_after_initiation))
             .transpose()?,
+        transitions: rule.transition.iter().map(transition).collect::<Result<_, _>>()?,
+        noncurrent_transitions: rule
+            .noncurrent_version_transition
+            .iter()
+            .map(noncurrent_transition)
+            .collect::<Result<_, _>>()?,
     };
-    if let Some(transition) = rule.transition.iter().chain(&rule.noncurrent_version_transition).next() {
-        transition.date.as_deref().map(date).transpose()?;
-        let message = "Lifecycle transitions are not supported. Remove them from the configuration.";
-        return Err(S3Error::new(StatusCode::NOT_IMPLEMENTED, "NotImplemented", message));
-    }
     match conflict(&parsed) {
         Some(message) => Err(S3Error::invalid_request(message)),
         None => Ok(parsed),
@@ -164,13 +175,19 @@ fn conflict(rule: &Rule) -> Option<&'static str> {
     let selects_objects =
         !filter.tags.is_empty() || filter.larger_than.is_some() || filter.smaller_than.is_some();
     let mut keys = HashSet::new();
-    if rule.expiration.is_none() && rule.noncurrent.is_none() && rule.abort_days.is_none() {
+    let retains = rule.noncurrent.is_some_and(|action| action.retained.is_some())
+        || rule.noncurrent_transitions.iter().any(|action| action.retained.is_some());
+    if rule.expiration.is_none()
+        && rule.noncurrent.is_none()
+        && rule.abort_days.is_none()
+        && !rule.has_transitions()
+    {
         Some("A rule needs at least one action.")
     } else if selects_objects && rule.abort_days.is_some() {
         Some("AbortIncompleteMultipartUpload cannot be combined with a tag or size filter.")
     } else if selects_objects && rule.expiration == Some(Expiration::Markers(true)) {
         Some("ExpiredObjectDeleteMarker cannot be combined with a tag or size filter.")
-    } else if filter.form == Form::Legacy && rule.noncurrent.is_some_and(|action| action.retained.is_some()) {
+    } else if filter.form == Form::Legacy && retains {
         Some("NewerNoncurrentVersions requires a Filter. Move the Prefix into one.")
     } else if filter.prefix().len() > MAX_KEY || filter.prefix().contains('\0') {
         Some("A prefix can have at most 1024 bytes, and no NUL.")
@@ -238,16 +255,40 @@ fn noncurrent(action: &NoncurrentXml) -> Result<NoncurrentExpiration, S3Error> {
             "A NoncurrentVersionExpiration needs NoncurrentDays or NewerNoncurrentVersions.",
         ));
     }
-    let retained = |count: i32| {
-        usize::try_from(count).ok().filter(|count| (1..=MAX_RETAINED).contains(count)).ok_or_else(|| {
-            let message = format!("NewerNoncurrentVersions must be 1 to {MAX_RETAINED}.");
-            invalid("NewerNoncurrentVersions", &count.to_string(), &message)
-        })
-    };
     Ok(NoncurrentExpiration {
         days: action.noncurrent_days.map(|count| days("NoncurrentDays", count)).transpose()?,
         retained: action.newer_noncurrent_versions.map(retained).transpose()?,
     })
+}
+
+fn retained(count: i32) -> Result<usize, S3Error> {
+    usize::try_from(count).ok().filter(|count| (1..=MAX_RETAINED).contains(count)).ok_or_else(|| {
+        let message = format!("NewerNoncurrentVersions must be 1 to {MAX_RETAINED}.");
+        invalid("NewerNoncurrentVersions", &count.to_string(), &message)
+    })
+}
+
+fn transition(action: &TransitionXml) -> Result<Transition, S3Error> {
+    let time = match (action.days, &action.date) {
+        (Some(count), None) => TransitionTime::Days(days_or_zero("Days", count)?),
+        (None, Some(text)) => TransitionTime::Date(date(text)?),
+        _ => return Err(malformed("A Transition holds either Days or Date.")),
+    };
+    Ok(Transition { class: action.storage_class.trim().to_owned(), time })
+}
+
+fn noncurrent_transition(action: &NoncurrentTransitionXml) -> Result<NoncurrentTransition, S3Error> {
+    Ok(NoncurrentTransition {
+        class: action.storage_class.trim().to_owned(),
+        days: days_or_zero("NoncurrentDays", action.noncurrent_days)?,
+        retained: action.newer_noncurrent_versions.map(retained).transpose()?,
+    })
+}
+
+/// A transition after 0 days happens at the next midnight.
+fn days_or_zero(name: &str, count: i32) -> Result<u32, S3Error> {
+    u32::try_from(count)
+        .map_err(|_| invalid(name, &count.to_string(), &format!("{name} cannot be negative.")))
 }
 
 fn days(name: &str, count: i32) -> Result<u32, S3Error> {

@@ -3,6 +3,7 @@
 use time::OffsetDateTime;
 
 use super::rules::{Expiration, Filter, Form, Rule};
+use super::transition::TransitionTime;
 use crate::s3::xml::Xml;
 
 pub(super) fn rule(xml: &mut Xml, rule: &Rule) {
@@ -33,12 +34,32 @@ pub(super) fn rule(xml: &mut Xml, rule: &Rule) {
         optional(xml, "NewerNoncurrentVersions", noncurrent.retained);
         xml.close("NoncurrentVersionExpiration");
     }
+    transitions(xml, rule);
     if let Some(days) = rule.abort_days {
         xml.open("AbortIncompleteMultipartUpload");
         xml.value("DaysAfterInitiation", days);
         xml.close("AbortIncompleteMultipartUpload");
     }
     xml.close("Rule");
+}
+
+fn transitions(xml: &mut Xml, rule: &Rule) {
+    for transition in &rule.transitions {
+        xml.open("Transition");
+        match transition.time {
+            TransitionTime::Days(days) => xml.value("Days", days),
+            TransitionTime::Date(seconds) => xml.element("Date", &midnight(seconds)),
+        }
+        xml.element("StorageClass", &transition.class);
+        xml.close("Transition");
+    }
+    for transition in &rule.noncurrent_transitions {
+        xml.open("NoncurrentVersionTransition");
+        xml.value("NoncurrentDays", transition.days);
+        optional(xml, "NewerNoncurrentVersions", transition.retained);
+        xml.element("StorageClass", &transition.class);
+        xml.close("NoncurrentVersionTransition");
+    }
 }
 
 fn conditions(xml: &mut Xml, filter: &Filter) {

@@ -3,6 +3,7 @@
 use kodiak_storage_api::{ObjectRecord, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::transition::{NoncurrentTransition, Transition};
 use crate::large::{is_manifest, symlink};
 use crate::s3::{query, tags};
 use crate::store::{BucketSetting, Noncurrent};
@@ -12,7 +13,7 @@ use crate::store::{BucketSetting, Noncurrent};
 #[serde(deny_unknown_fields)]
 pub(in crate::s3) struct Lifecycle {
     pub(super) rules: Vec<Rule>,
-    /// `x-amz-transition-default-minimum-object-size`. It has no effect without transitions, but Terraform reads it back.
+    /// `x-amz-transition-default-minimum-object-size`. It has no effect without transitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) transition_minimum: Option<String>,
 }
@@ -29,6 +30,10 @@ pub(super) struct Rule {
     pub(super) noncurrent: Option<NoncurrentExpiration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) abort_days: Option<u32>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) transitions: Vec<Transition>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) noncurrent_transitions: Vec<NoncurrentTransition>,
 }
 
 /// All conditions that are present must hold.
@@ -125,7 +130,7 @@ impl Filter {
         self.prefix.as_deref().unwrap_or("")
     }
 
-    fn matches(&self, subject: Subject<'_>) -> bool {
+    pub(super) fn matches(&self, subject: Subject<'_>) -> bool {
         let has_tags =
             |stored| query::parse(stored).is_ok_and(|tags| self.tags.iter().all(|tag| tags.contains(tag)));
         subject.key.starts_with(self.prefix())

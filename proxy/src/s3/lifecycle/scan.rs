@@ -1,16 +1,21 @@
-//! Lists a bucket page by page and picks what may have expired. [`super::expire`] decides from the current state.
+//! Lists a bucket page by page and picks what may have expired or be due for a transition. [`super::expire`] and
+//! [`super::transition`] decide from the current state.
 
 use kodiak_storage_api::{Directory, Entry, ListQuery, VersionId};
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Day, Lifecycle, Subject, is_due};
+use super::transition::{Age, Due};
 use crate::s3::object::metadata::row_modified;
+use crate::s3::storage_class::policy_of;
 use crate::store::{
-    MAX_RETAINED, Noncurrent, Store, StoreError, UPLOADS, VersionEntry, VersionMarker, VersionQuery,
+    MAX_RETAINED, Noncurrent, Store, StoreError, Stored, UPLOADS, VersionEntry, VersionMarker, VersionQuery,
     VersionRow, Versioning,
 };
 
 const PAGE: usize = 1000;
+/// A page ends early once its transitions have this many bytes, so that other buckets get their turn.
+const TRANSITION_BYTES: u64 = 1 << 30;
 
 /// Where the scan of a bucket continues. It lists the versions under each of the rules' prefixes, then the uploads.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -48,6 +53,7 @@ pub(super) enum Candidate {
 pub(super) struct Page {
     pub(super) listed: usize,
     pub(super) candidates: Vec<Candidate>,
+    pub(super) transitions: Vec<Due>,
     /// `None` at the end of the scan.
     pub(super) next: Option<Position>,
 }
@@ -67,7 +73,9 @@ impl Scan<'_> {
         bucket: &Directory,
         at: &Position,
     ) -> Result<Page, StoreError> {
-        let objects = self.lifecycle.prefixes(|rule| rule.expiration.is_some() || rule.noncurrent.is_some());
+        let objects = self.lifecycle.prefixes(|rule| {
+            rule.expiration.is_some() || rule.noncurrent.is_some() || rule.has_transitions()
+        });
         let uploads = self.lifecycle.prefixes(|rule| rule.abort_days.is_some());
         let mut page = match objects.iter().chain(&uploads).nth(at.listing) {
             Some(prefix) if at.listing < objects.len() => self.versions(store, bucket, prefix, at).await?,
@@ -98,17 +106,61 @@ impl Scan<'_> {
             VersionEntry::Prefix(_) => None,
         });
         let versions: Vec<VersionRow> = versions.collect();
-        let next = versions.last().filter(|_| page.truncated).map(|last| Position {
+
+        let mut found = Page::default();
+        let mut bytes = 0;
+        for of_key in versions.chunk_by(|a, b| a.row.name == b.row.name) {
+            let continued = of_key.first().is_some_and(|first| Some(&first.row.name) == at.name.as_ref());
+            self.pick(of_key, continued, &mut found.candidates);
+            bytes += self.pick_transitions((store, bucket), of_key, continued, &mut found.transitions);
+            found.listed += of_key.len();
+            if bytes >= TRANSITION_BYTES {
+                break;
+            }
+        }
+
+        let has_more = page.truncated || found.listed < versions.len();
+        found.next = versions[..found.listed].last().filter(|_| has_more).map(|last| Position {
             listing: at.listing,
             name: Some(last.row.name.clone()),
             version: last.id.map(|id| id.to_string()),
         });
-        let mut candidates = Vec::new();
-        for of_key in versions.chunk_by(|a, b| a.row.name == b.row.name) {
-            let continued = of_key.first().is_some_and(|first| Some(&first.row.name) == at.name.as_ref());
-            self.pick(of_key, continued, &mut candidates);
+        Ok(found)
+    }
+
+    /// [`Scan::pick`] for transitions. Returns their bytes.
+    fn pick_transitions(
+        &self,
+        (store, bucket): (&Store, &Directory),
+        versions: &[VersionRow],
+        continued: bool,
+        transitions: &mut Vec<Due>,
+    ) -> u64 {
+        let policies = store.policies();
+        let mut bytes = 0;
+        let mut successor = None;
+        let mut newer = if continued { MAX_RETAINED } else { 0 };
+        for version in versions {
+            let written = version.id.map_or_else(|| row_modified(&version.row), |id| id.0);
+            let since = successor.replace(written).unwrap_or(written);
+            let noncurrent = version.id.filter(|_| !version.latest);
+            let age = match noncurrent {
+                Some(_) => Age::Noncurrent(Noncurrent { since, newer }),
+                None => Age::Current { written: row_modified(&version.row) },
+            };
+            newer += usize::from(noncurrent.is_some());
+
+            let stored = Stored::of_row(&version.row);
+            let subject = Subject { key: &version.row.name, size: Some(stored.size), tags: None };
+            let classes = self.lifecycle.due_classes(subject, age, self.day, self.now);
+            let differs =
+                |class: &&str| policy_of(&policies, class) != Some(store.object_policy(bucket, stored));
+            if !version.marker && classes.iter().any(differs) {
+                transitions.push(Due { key: version.row.name.clone(), noncurrent });
+                bytes += stored.size;
+            }
         }
-        Ok(Page { listed: versions.len(), candidates, next })
+        bytes
     }
 
     /// Picks among the versions of one key, newest first. If the key is `continued` from the previous page, its newer
@@ -178,6 +230,6 @@ impl Scan<'_> {
             name: Some(last.name().to_owned()),
             version: None,
         });
-        Ok(Page { listed: page.entries.len(), candidates: candidates.collect(), next })
+        Ok(Page { listed: page.entries.len(), candidates: candidates.collect(), next, ..Page::default() })
     }
 }

@@ -93,3 +93,34 @@ fn a_stored_empty_and_is_returned_as_an_empty_filter() {
 fn a_prefix_in_an_attribute_is_refused() {
     assert_eq!(parse_filter("<Prefix value='logs/'/>"), Err("MalformedXML"));
 }
+
+#[test]
+fn the_latest_transition_that_is_due_decides_the_class() {
+    let after = |days, class| {
+        format!("<Transition><Days>{days}</Days><StorageClass>{class}</StorageClass></Transition>")
+    };
+    let lifecycle = rules(&[
+        ("all", &format!("<Filter/>{}{}", after(90, "COLD"), after(0, "WARM"))),
+        (
+            "tagged",
+            &format!("<Filter><Tag><Key>k</Key><Value>v</Value></Tag></Filter>{}", after(30, "TAGGED")),
+        ),
+        (
+            "small",
+            &format!("<Filter><ObjectSizeLessThan>10</ObjectSizeLessThan></Filter>{}", after(1, "SMALL")),
+        ),
+    ]);
+    let age = transition::Age::Current { written: Timestamp::from_micros(DAY * 1_000_000 / 2, 0) };
+    let classes = |size, tags, day| {
+        lifecycle.due_classes(Subject { key: "k", size: Some(size), tags }, age, Day(DAY), day * DAY)
+    };
+
+    let large = 128 << 10;
+    assert_eq!(classes(large, Some(""), 0), [""; 0]);
+    assert_eq!(classes(large, Some(""), 90), ["WARM"]);
+    assert_eq!(classes(large, Some("k=v"), 90), ["TAGGED"]);
+    assert_eq!(classes(large, None, 90), ["WARM", "TAGGED"]);
+    assert_eq!(classes(large, None, 91), ["COLD"]);
+    assert_eq!(classes(large - 1, None, 91), [""; 0]);
+    assert_eq!(classes(9, None, 91), ["SMALL"]);
+}

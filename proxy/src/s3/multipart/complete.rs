@@ -105,7 +105,8 @@ impl S3Front {
                 // The earlier attempt may have ended before it confirmed the event.
                 let event =
                     self.announce(call, &begun.bucket, &call.path(), EventAction::CompleteUpload).await?;
-                event.settle(Ok::<_, S3Error>(own)).await?;
+                let own = event.settle(Ok::<_, S3Error>(own)).await?;
+                self.store.recheck_written(&call.path(), &own.record).await?;
             }
             self.clean_up(call, &begun, written.as_ref()).await?;
             return match written.filter(|written| is_of(&written.record, &begun.id)) {
@@ -132,6 +133,7 @@ impl S3Front {
         begun.mode = mode;
         let Assembled { written, at } =
             event.settle(self.assemble(call, &begun, assembly, object, condition).await).await?;
+        self.store.recheck_written(&call.path(), &written.record).await?;
         // If the mark has moved, another request is completing the upload again and needs its parts.
         if self.finish_mark(&begun, at).await? {
             self.clean_up(call, &begun, Some(&written)).await?;
@@ -270,6 +272,7 @@ impl S3Front {
             ..NewObject::default()
         };
         crate::s3::access::upload::complete(&mut object);
+        begun.location().write(&mut object.listing);
         object.headers.retain(|(name, _)| {
             !matches!(name.as_str(), ALGORITHM | COMPLETING | CONDITION | FINISHED | ABORTING)
                 && name != metadata::CHECKSUM_TYPE

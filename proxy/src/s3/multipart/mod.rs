@@ -31,7 +31,7 @@ use super::response::{encoded, iso_millis, user};
 use super::xml::Xml;
 use crate::access::{LISTED_OWNER, Ownership};
 use crate::http::{Ranges, RequestBody, RequestedRanges, empty, http_date};
-use crate::store::{Mode, NewObject, PARTS, Precondition, Staged, StoreError, UPLOADS, Upload};
+use crate::store::{DataLocation, Mode, NewObject, PARTS, Precondition, Staged, StoreError, UPLOADS, Upload};
 
 /// Stored with an upload: the algorithm of its checksums.
 pub(super) const ALGORITHM: &str = "x-object-sysmeta-s3-upload-algorithm";
@@ -46,7 +46,7 @@ const MAX_PART: u32 = 10_000;
 pub(super) struct Begun {
     pub(super) path: ObjectPath,
     pub(super) record: ObjectRecord,
-    /// Policy of the bucket, of the parts, and of the object.
+    /// Policy of the records of the bucket, of the parts, and of the object.
     pub(super) policy: PolicyIndex,
     /// The bucket.
     pub(super) bucket: Arc<Directory>,
@@ -56,6 +56,11 @@ pub(super) struct Begun {
 }
 
 impl Begun {
+    /// Where the blocks of all its parts go. That is fixed when it begins.
+    pub(super) fn location(&self) -> DataLocation {
+        DataLocation::of(&self.record.listing)
+    }
+
     /// The algorithm of its checksums, and whether they are of the whole object.
     pub(super) fn checksum(&self) -> Option<(Algorithm, bool)> {
         let algorithm = Algorithm::parse(self.record.header(ALGORITHM)?)?;
@@ -85,7 +90,7 @@ impl S3Front {
     pub(super) async fn begin_upload(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
         let policy = bucket.policy;
-        self.check_class(call, policy)?;
+        let location = DataLocation::for_write(&bucket, self.requested_class(call, &bucket).await?);
         let mut object = metadata::new_object(call, self.store.latest_now())?;
         self.lock_upload(call, &bucket, &mut object)?;
         if !call.is_anonymous() {
@@ -109,7 +114,7 @@ impl S3Front {
         id[..8].copy_from_slice(&self.store.clock().now().to_bytes()[..8]);
         let id = hex::encode(id);
         let path = ObjectPath::new(&uploads_account(call), call.bucket(), &format!("{}\0{id}", call.key()));
-        let staged = self.store.upload(path, policy, false).with_key(key).finish().await?;
+        let staged = self.store.upload(path, policy, false).at(location).with_key(key).finish().await?;
         let record = self.store.commit(staged, object, Precondition::Absent).await?;
         let mut xml = Xml::root("InitiateMultipartUploadResult");
         xml.element("Bucket", call.bucket_as_sent());
@@ -158,7 +163,7 @@ impl S3Front {
         // The deletion of an earlier bucket of this name may have removed it since the upload began.
         self.ensure_container(call, &parts_account(call), begun.policy).await?;
         let upload = self.store.upload(part_path(call, &begun.id, number), begun.policy, true);
-        Ok(upload.part_of(&call.path()).with_key(key))
+        Ok(upload.part_of(&call.path()).at(begun.location()).with_key(key))
     }
 
     /// Stores a part. If its upload has ended meanwhile, nothing else would ever remove the part.
@@ -306,7 +311,7 @@ impl S3Front {
         xml.element("Key", &encoded(call.key(), url));
         xml.element("UploadId", &begun.id);
         initiator_and_owner(&mut xml, call, &begun.record.listing);
-        xml.element("StorageClass", &self.class(begun.policy));
+        xml.element("StorageClass", &self.class(begun.location().blocks(begun.policy)));
         xml.value("PartNumberMarker", marker);
         xml.value("NextPartNumberMarker", rows.last().map_or(0, part_number));
         xml.value("MaxParts", limit);
@@ -395,7 +400,7 @@ impl S3Front {
                     xml.element("Key", &encoded(&key, url));
                     xml.element("UploadId", &id);
                     initiator_and_owner(&mut xml, call, &row.extra);
-                    xml.element("StorageClass", &self.class(policy));
+                    xml.element("StorageClass", &self.class(DataLocation::of(&row.extra).blocks(policy)));
                     xml.element("Initiated", &iso_millis(row.timestamp));
                     xml.close("Upload");
                 }

@@ -16,10 +16,13 @@ use crate::s3::checksum::{Algorithm, Hasher};
 use crate::s3::encryption;
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::response::iso_millis;
+use crate::s3::storage_class;
 use crate::s3::tags;
 use crate::s3::website;
 use crate::s3::xml::Xml;
-use crate::store::{ByteStream, EventAction, LARGE_ETAG_SUFFIX, NewObject, OpenObject, Upload};
+use crate::store::{
+    ByteStream, EventAction, LARGE_ETAG_SUFFIX, NewObject, OpenObject, Stored, Upload, data_policy,
+};
 
 /// What is copied.
 pub(in crate::s3) struct Source {
@@ -85,7 +88,7 @@ impl S3Front {
 
     pub(in crate::s3) async fn copy_object(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
-        self.check_class(call, bucket.policy)?;
+        let class = self.requested_class(call, &bucket).await?;
         let condition = condition(call)?;
         let source = self.source(call).await?;
         let replace = replaces(call, "x-amz-metadata-directive")?;
@@ -95,7 +98,12 @@ impl S3Front {
             && call.header(website::REDIRECT_HEADER).is_none();
         let key = self.new_data_key(call, &bucket).await?;
         let reencrypts = || encryption::is_changed_by_copy(call, &bucket, source.record(), key.as_ref());
-        if same && !replace && call.header("x-amz-checksum-algorithm").is_none() && !reencrypts() {
+        let changes_class = || {
+            let current = self.store.object_policy(&bucket, Stored::of_record(source.record()));
+            call.header(storage_class::HEADER).is_some() && current != class.unwrap_or(data_policy(&bucket))
+        };
+        let is_unchanged = same && !replace && call.header("x-amz-checksum-algorithm").is_none();
+        if is_unchanged && !reencrypts() && !changes_class() {
             return Err(S3Error::invalid_request(
                 "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata.",
             ));
@@ -105,7 +113,7 @@ impl S3Front {
                 "The specified copy source is larger than the maximum allowable size for a copy source: 5368709120",
             ));
         }
-        let mut write = self.store.begin_write(call, &bucket, call.path());
+        let mut write = self.store.begin_write(call, &bucket, call.path()).in_class(class);
         write.admit(source.length()).await?;
         let mut object =
             copied(metadata::new_object(call, self.store.latest_now())?, source.record(), replace);

@@ -75,7 +75,8 @@ impl S3Front {
             headers.reserve(USUAL_HEADERS);
         }
         let builder = expiry_header(versions::with_version(builder, version.as_deref()), object.link_expiry);
-        let mut builder = record_headers(builder, record, etag, &self.class(object.policy()));
+        let mut builder =
+            record_headers(builder, record, etag, &self.class_of_object(call.record.as_deref(), &object));
         let known_as = [etag, etag.trim_end_matches(LARGE_ETAG_SUFFIX)];
         match Conditions::from_headers(&call.headers, "").decide(&known_as, modified) {
             Decision::Proceed => {}

@@ -18,11 +18,11 @@ impl S3Front {
     pub(in crate::s3) async fn put_object(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let bucket = self.bucket_record(call).await?;
         let policy = bucket.policy;
-        self.check_class(call, policy)?;
+        let class = self.requested_class(call, &bucket).await?;
         let mut object = metadata::new_object(call, self.store.latest_now())?;
         self.lock_upload(call, &bucket, &mut object)?;
         let condition = condition(call)?;
-        let mut write = self.store.begin_write(call, &bucket, call.path());
+        let mut write = self.store.begin_write(call, &bucket, call.path()).in_class(class);
         write.admit(declared_size(call).unwrap_or(0)).await?;
         self.check_early(write.path(), policy, &condition).await?;
         let key = self.new_data_key(call, &bucket).await?;

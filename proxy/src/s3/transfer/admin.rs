@@ -66,11 +66,11 @@ struct ConfirmRequest {
     allow_loss: Vec<Loss>,
 }
 
-pub(super) fn is_admin(call: &Call) -> bool {
+pub(in crate::s3) fn is_admin(call: &Call) -> bool {
     call.principal.reseller_admin && !call.is_restricted()
 }
 
-fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, S3Error> {
+pub(in crate::s3) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, S3Error> {
     serde_json::from_slice(body)
         .map_err(|error| S3Error::invalid_request(format!("The body is not valid: {error}.")))
 }
@@ -90,7 +90,7 @@ pub(super) fn is_segment(name: &str) -> bool {
     (1..=256).contains(&name.len()) && !name.contains(|c: char| c == '/' || c.is_control())
 }
 
-pub(super) fn audit_bucket(account: &str, bucket: &str) {
+pub(in crate::s3) fn audit_bucket(account: &str, bucket: &str) {
     audit::amend(|entry| (entry.owner, entry.resource) = (account.to_owned(), bucket.to_owned()));
 }
 
@@ -146,7 +146,7 @@ impl S3Front {
     }
 
     /// Without an account, the caller's own bucket comes before the one that has claimed the name.
-    pub(super) async fn managed_bucket(
+    pub(in crate::s3) async fn managed_bucket(
         &self,
         call: &Call,
         named: Option<&str>,

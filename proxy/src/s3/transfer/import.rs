@@ -207,7 +207,7 @@ impl S3Front {
                 self.obstacle(source, to, request).await?,
             ),
         };
-        let differs = to.existing.as_ref().is_some_and(|bucket| bucket.policy != to.policy);
+        let differs = to.existing.as_ref().is_some_and(|bucket| !crate::store::has_policy(bucket, to.policy));
         let obstacle =
             obstacle.or(differs.then_some("it exists with another storage policy. Choose a new bucket"));
         survey.errors.extend(obstacle.map(|reason| format!("Cannot import into {}: {reason}.", to.name)));

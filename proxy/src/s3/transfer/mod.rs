@@ -13,6 +13,7 @@ mod translate;
 use http::{Response, StatusCode};
 use serde::Serialize;
 
+pub(super) use admin::{audit_bucket, is_admin, parse};
 pub(super) use replication::guard_replica;
 
 use super::error::{Answer, S3Error};
@@ -34,7 +35,7 @@ impl From<TransferError> for S3Error {
     }
 }
 
-fn respond(value: impl Serialize) -> Answer {
+pub(super) fn respond(value: impl Serialize) -> Answer {
     let json = serde_json::to_string(&value).map_err(|_| S3Error::internal())?;
     let builder = Response::builder()
         .header("content-type", "application/json")

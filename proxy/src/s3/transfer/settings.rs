@@ -127,7 +127,9 @@ impl S3Front {
             Operation::PutBucketCors => cors::Cors::parse(text).map(|_| true)?,
             Operation::PutBucketWebsite => website::Website::parse(text).map(|_| true)?,
             Operation::PutObjectLockConfiguration => return lock::parse_configuration(text).map(drop),
-            Operation::PutBucketLifecycleConfiguration => return lifecycle::parse(text).map(drop),
+            Operation::PutBucketLifecycleConfiguration => {
+                return self.check_transitions(&to.account, to.policy, &lifecycle::parse(text)?).await;
+            }
             Operation::PutBucketTagging => return tags::parse(text, tags::MAX_BUCKET).map(drop),
             Operation::PutBucketOwnershipControls => {
                 return access::settings::parse_ownership(text).map(drop);

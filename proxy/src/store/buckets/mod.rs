@@ -26,6 +26,11 @@ const CONCURRENT_DELETES: usize = 32;
 /// How long the creation of a deleted bucket waits for a replica outside the quorum.
 const LATE_REPLICA: Duration = Duration::from_millis(500);
 
+/// Whether a request that names a policy means this bucket. One that has moved still goes by its first policy too.
+pub(crate) fn has_policy(bucket: &Directory, policy: PolicyIndex) -> bool {
+    bucket.policy == policy || super::data_policy(bucket) == policy
+}
+
 impl Store {
     /// Creates a container that the caller found missing, and returns whether it is new. Fails with
     /// [`StoreError::Conflict`] if another request creates it with another storage policy, and with
@@ -45,7 +50,7 @@ impl Store {
             self.clear_late_headers(account, name, tombstone).await?;
         }
         let (record, is_new) = match record {
-            Some(record) if record.policy != policy => (record, false),
+            Some(record) if !has_policy(&record, policy) => (record, false),
             Some(record) => match self.update_found_container(record.clone(), headers).await {
                 Err(StoreError::NoContainer) => return Err(StoreError::Conflict(record.created)),
                 updated => updated.map(|()| (record, false))?,
@@ -58,7 +63,7 @@ impl Store {
         if reserved {
             self.release_policy(account, name, policy).await;
         }
-        if record.policy == policy { Ok(is_new) } else { Err(StoreError::Conflict(record.created)) }
+        if has_policy(&record, policy) { Ok(is_new) } else { Err(StoreError::Conflict(record.created)) }
     }
 
     /// Deletes an empty container and its incomplete multipart uploads, and releases its name.

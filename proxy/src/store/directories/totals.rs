@@ -119,7 +119,7 @@ impl Store {
             content_type: String::new(),
             extra: vec![
                 ("created".into(), info.directory.created.micros().to_string()),
-                ("policy".into(), info.directory.policy.0.to_string()),
+                ("policy".into(), crate::store::data_policy(&info.directory).0.to_string()),
             ],
         }
     }

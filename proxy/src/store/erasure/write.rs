@@ -63,13 +63,7 @@ impl Fragments {
         block: Bytes,
         encoders: &FairSemaphore,
     ) -> Result<(), StoreError> {
-        let (code, devices) = (self.codec.code(), self.replicas.len());
-        if devices < code.fragments() {
-            let needed = code.fragments();
-            return Err(StoreError::Unavailable(format!(
-                "erasure code {code} needs {needed} devices, but has {devices}"
-            )));
-        }
+        self.require_devices()?;
         let writes = self.encode(self.owner.clone(), block, encoders).await?;
         let slots = self.place(&writes).await?;
         if !self.is_durable(&slots) {
@@ -79,6 +73,17 @@ impl Fragments {
         }
         if let handoffs @ 1.. = holders(&slots).count() - self.on_primaries(&slots) {
             metrics::counter!("kodiak_handoffs_total").increment(handoffs as u64);
+        }
+        Ok(())
+    }
+
+    pub(in crate::store) fn require_devices(&self) -> Result<(), StoreError> {
+        let (code, devices) = (self.codec.code(), self.replicas.len());
+        if devices < code.fragments() {
+            let needed = code.fragments();
+            return Err(StoreError::Unavailable(format!(
+                "erasure code {code} needs {needed} devices, but has {devices}"
+            )));
         }
         Ok(())
     }
@@ -160,7 +165,7 @@ impl Fragments {
         stored.len() >= code.write_quorum() && (survives_a_node(&stored) || !survives_a_node(&self.replicas))
     }
 
-    async fn encode(
+    pub(in crate::store) async fn encode(
         &self,
         owner: ObjectPath,
         block: Bytes,

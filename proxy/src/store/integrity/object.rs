@@ -90,6 +90,7 @@ impl Store {
             return lost("its bucket is gone. Create the bucket again to read it by name");
         }
         let extents = if let Layout::Extents(extents) = &record.layout { &extents[..] } else { &[] };
+        let policy = record.block_policy().unwrap_or(policy);
         let needed = self.map().codec(policy)?.map_or(1, |codec| codec.code().data());
         let mut is_damaged = copies.is_damaged;
         for extent in extents {

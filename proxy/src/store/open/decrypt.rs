@@ -11,7 +11,8 @@ use super::OpenObject;
 use crate::store::download::{DownloadMemory, Piece};
 use crate::store::encryption::chunks::Cover;
 use crate::store::encryption::{DataKey, Key, KeyError, is_encrypted};
-use crate::store::{ByteStream, StoreError};
+use crate::store::moves::IdMask;
+use crate::store::{ByteStream, DataLocation, StoreError};
 
 impl OpenObject {
     /// Unwraps the data key and authenticates the layout. An SSE-C object cannot be read without this call. For
@@ -22,7 +23,10 @@ impl OpenObject {
         }
         let Some(key) = self.store.data_key(&self.record, customer).await? else { return Ok(()) };
         match &self.record.layout {
-            Layout::Extents(extents) => key.verify(&self.record, extents)?,
+            Layout::Extents(extents) => {
+                let as_uploaded = DataLocation::of(&self.record.listing).mask.extents(extents);
+                key.verify(&self.record, &as_uploaded)?;
+            }
             Layout::Inline | Layout::Version(_) => self.inline = Some(self.decrypt_inline(&key)?),
         }
         self.key = Some(Arc::new(key));
@@ -83,10 +87,11 @@ impl OpenObject {
 /// Returns the function that turns the stored bytes of a piece into content.
 pub(super) fn decoder(
     key: Option<Arc<DataKey>>,
+    mask: IdMask,
     piece: &Piece,
 ) -> impl FnOnce(Bytes) -> Result<Bytes, StoreError> + use<> {
     let (data, offset) =
-        (piece.data, u64::from(piece.block) * BLOCK_SIZE as u64 + u64::from(piece.range.start));
+        (mask.id(piece.data), u64::from(piece.block) * BLOCK_SIZE as u64 + u64::from(piece.range.start));
     let length = piece.range.len();
     move |stored| match key {
         None => Ok(stored),

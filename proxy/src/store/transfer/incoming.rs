@@ -10,7 +10,7 @@ use super::description::set;
 use crate::store::commit::new_record;
 use crate::store::encryption::{KeyError, KmsOptions, Scheme};
 use crate::store::upload::Blocks;
-use crate::store::{ByteStream, LISTED_MODIFIED, NewObject, Staged, Store, StoreError};
+use crate::store::{ByteStream, DataLocation, LISTED_MODIFIED, NewObject, Staged, Store, StoreError};
 
 /// The listing field of such a version: [`IMPORT`] or [`REPLICA`].
 pub(in crate::store) const ORIGIN: &str = "-transfer-origin";
@@ -95,6 +95,7 @@ impl Store {
     ) -> Result<Staged, StoreError> {
         let scheme = self.incoming_scheme(bucket, description).await?;
         let upload = self.upload(path.clone(), bucket.policy, false).with_scheme(scheme);
+        let upload = upload.at(DataLocation::for_write(bucket, None));
         let mut upload = if needs_md5 { upload } else { upload.with_own_etag() };
         upload.write_all(content).await?;
         if upload.written() != description.size {

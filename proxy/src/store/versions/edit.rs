@@ -8,7 +8,7 @@ use super::Mode;
 use super::change::{Plan, link_to};
 use super::journal::KeyState;
 use crate::store::commit::{WRITTEN, rewritten, written_at};
-use crate::store::{Bypass, Store, StoreError, WriteError, refuse_marker_type};
+use crate::store::{Bypass, DataLocation, Store, StoreError, WriteError, refuse_marker_type};
 
 /// S3's `Last-Modified` in microseconds since 1970, stored once the record has been edited.
 pub(crate) const MODIFIED: &str = "x-object-sysmeta-s3-modified";
@@ -59,6 +59,10 @@ impl Plan {
     /// Replaces the metadata of the object under the key.
     fn object(key: &KeyState, record: &mut ObjectRecord, at: Timestamp) -> Plan {
         record.timestamp = at;
+        key.object()
+            .map(|stored| DataLocation::of(&stored.listing))
+            .unwrap_or_default()
+            .write(&mut record.listing);
         Plan { inline: key.inline.clone(), ..Plan::head(Version::Live(record.clone())) }
     }
 }

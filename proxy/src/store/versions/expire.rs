@@ -184,6 +184,17 @@ impl Store {
             .collect())
     }
 
+    /// [`Store::noncurrent`] for a transition, which changes nothing that a later write could depend on.
+    pub(crate) async fn standing(
+        &self,
+        path: &ObjectPath,
+        policy: PolicyIndex,
+        id: VersionId,
+    ) -> Result<Option<Noncurrent>, StoreError> {
+        let key = self.read_key(path, policy, false).await?;
+        self.noncurrent(&key, id, &self.version_record(&key, id).await?).await
+    }
+
     /// Fails if the version is the current one. `None` if nothing says since when it is noncurrent.
     async fn noncurrent(
         &self,

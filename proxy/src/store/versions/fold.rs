@@ -16,7 +16,7 @@ use super::journal::{KeyState, Step};
 use super::version_path;
 use crate::store::register::{Draft, Register};
 use crate::store::transfer::{ORIGIN, field};
-use crate::store::{NewObject, Store, StoreError};
+use crate::store::{DataLocation, NewObject, Store, StoreError};
 
 const ATTEMPTS: u32 = 16;
 /// The age at which a reader assumes that the coordinator of a journal record has crashed.
@@ -289,10 +289,17 @@ pub(super) fn added(key: &KeyState, record: &ObjectRecord) -> Draft {
     Draft { version: Version::Live(record.clone()), inline: key.inline.clone(), at: Some(record.timestamp) }
 }
 
+/// The metadata of an edit, with the data of the stored version. That may have moved since the edit was planned.
+pub(super) fn with_stored_data(edited: &ObjectRecord, stored: &ObjectRecord) -> ObjectRecord {
+    let mut record = ObjectRecord { layout: stored.layout.clone(), ..edited.clone() };
+    DataLocation::of(&stored.listing).write(&mut record.listing);
+    record
+}
+
 /// The stored version with new metadata, unless it is gone.
 pub(super) fn edited(stored: Option<StoredVersion>, new: &ObjectRecord) -> Option<Draft> {
     let StoredVersion { version, inline, .. } = stored?;
     let inline = inline.filter(|_| version.is_inline()).into_iter().collect();
-    let record = ObjectRecord { layout: version.live()?.layout.clone(), ..new.clone() };
+    let record = with_stored_data(new, version.live()?);
     Some(Draft { at: Some(record.timestamp), version: Version::Live(record), inline })
 }

@@ -16,6 +16,7 @@ use kodiak_storage_api::{
 use serde::{Deserialize, Serialize};
 
 use crate::store::StoreError;
+use crate::store::moves::restore_listed_time;
 use crate::store::register::Draft;
 
 const JOURNAL: &str = "x-object-sysmeta-journal";
@@ -124,7 +125,13 @@ impl KeyState {
             listing.extend(added.listing.iter().find(|(name, _)| name == ObjectRecord::RESERVED).cloned());
         }
         let (size, layout) = match journal.with_data() {
-            Some(record) => (record.size, std::mem::replace(&mut record.layout, Layout::Inline)),
+            Some(record) => {
+                // Whatever replaces the journal record may free these extents.
+                listing.extend(
+                    record.listing.iter().find(|(name, _)| name == ObjectRecord::BLOCK_POLICY).cloned(),
+                );
+                (record.size, std::mem::replace(&mut record.layout, Layout::Inline))
+            }
             None => (0, Layout::Inline),
         };
         if layout == Layout::Inline && self.inline.iter().map(|piece| piece.len() as u64).sum::<u64>() < size
@@ -209,6 +216,7 @@ pub(in crate::store) fn is_versioned_head(stored: Option<&StoredVersion>) -> boo
 
 /// Gives a head's listing entry the head's own timestamp.
 pub(super) fn restore_time(row: &mut Row) {
+    restore_listed_time(row);
     let Some(index) = row.extra.iter().position(|(name, _)| name == HEAD_TIME) else { return };
     let mut bytes = [0; Timestamp::ENCODED_LEN];
     if hex::decode_to_slice(row.extra.remove(index).1, &mut bytes).is_ok() {

@@ -7,6 +7,7 @@ use kodiak_storage_api::{Entry, ListQuery, ObjectPath, Page, Pending, Row, Times
 
 use super::list_pending::{deleted_keys, restore_entry_time};
 use super::{Versioning, is_marker_row, is_null_row, parse_version, versions_container, versions_prefix};
+use crate::store::moves::restore_listed_time;
 use crate::store::{Store, StoreError};
 
 /// After every version of a name, whose ids are digits and dots.
@@ -363,6 +364,7 @@ pub(super) fn version_entry(entry: Entry) -> Option<VersionEntry> {
     };
     let (name, id) = parse_version(&row.name).map(|(name, id)| (name.to_owned(), id))?;
     row.name = name;
+    restore_listed_time(&mut row);
     let (null, marker) = (is_null_row(&row), is_marker_row(&row));
     Some(VersionEntry::Version(VersionRow { row, id: Some(id), null, latest: false, marker }))
 }

@@ -31,6 +31,7 @@ mod mixed;
 mod null;
 mod outgoing;
 mod read;
+mod relocate;
 mod remove;
 mod write;
 

@@ -8,11 +8,13 @@ use kodiak_storage_api::{
     VersionId,
 };
 
+use super::fold::with_stored_data;
 use super::journal::{KeyState, Step};
 use super::{
     NULL, WhichVersion, is_marker_row, is_null, parse_version, version_path, versions_container,
     versions_prefix,
 };
+use crate::store::moves::restore_listed_time;
 use crate::store::register::Register;
 use crate::store::{OpenObject, Store, StoreError};
 
@@ -202,7 +204,7 @@ impl Store {
         let is_newer = edited.is_none() && key.stamp.is_none_or(|head| stamp.ballot > head.ballot);
         let inline = inline.filter(|_| record.layout == Layout::Inline);
         let record = match edited {
-            Some(edited) => ObjectRecord { layout: record.layout, ..edited.clone() },
+            Some(edited) => with_stored_data(edited, &record),
             None => record,
         };
         Ok(Some(Found { record, inline, id: Some(id), is_newer }))
@@ -251,7 +253,10 @@ impl Store {
         let wider = ListQuery { prefix, limit: query.limit + key.steps.len(), ..query.clone() };
         let entries = self.list_version_entries(key.path.account(), key.path.container(), wider).await?;
         let row = |entry| match entry {
-            Entry::Row(row) => Some((parse_version(&row.name)?.1, row)),
+            Entry::Row(mut row) => {
+                restore_listed_time(&mut row);
+                Some((parse_version(&row.name)?.1, row))
+            }
             Entry::Prefix(_) => None,
         };
         let mut rows: Vec<_> = entries.into_iter().filter_map(row).collect();

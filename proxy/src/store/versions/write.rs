@@ -40,7 +40,7 @@ impl Store {
         let given = object.timestamp.filter(|_| mode != Mode::Keep);
         let record = staged.record(object);
         let inline = std::mem::take(&mut staged.inline);
-        let change = Change { inline, given, condition, ..Change::of(&staged.path, staged.blocks.policy) };
+        let change = Change { inline, given, condition, ..Change::of(&staged.path, staged.policy) };
         Box::pin(self.write_versioned(mode, change, record, Some(staged.blocks))).await
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, PolicyIndex, VersionId};
 
 use super::{Actor, WriteError};
 use crate::access::Object;
@@ -11,8 +11,8 @@ use crate::store::encryption::DataKey;
 use crate::store::quota::Growth;
 use crate::store::transfer::{is_importing, needs_versions, refuse_on_replica};
 use crate::store::{
-    Announced, DELETE_MARKER, EventAction, Location, Mode, NewObject, Precondition, Staged, Store,
-    StoreError, Upload, Versioning, Written, refuse_marker_type,
+    Announced, DELETE_MARKER, DataLocation, EventAction, Location, Mode, NewObject, Precondition, Staged,
+    Store, StoreError, Upload, Versioning, Written, refuse_marker_type,
 };
 
 /// One write of one key.
@@ -24,6 +24,8 @@ pub(crate) struct Write<'a> {
     path: ObjectPath,
     /// The size that has passed the quota check.
     admitted: Option<u64>,
+    /// The policy that the client has chosen for the content, instead of the container's.
+    class: Option<PolicyIndex>,
 }
 
 /// A write that has passed every step before its commit.
@@ -43,13 +45,17 @@ impl Store {
         container: &'a Directory,
         path: ObjectPath,
     ) -> Write<'a> {
-        Write { store: self, actor, container, path, admitted: None }
+        Write { store: self, actor, container, path, admitted: None, class: None }
     }
 }
 
 impl Write<'_> {
     pub(crate) fn path(&self) -> &ObjectPath {
         &self.path
+    }
+
+    pub(crate) fn in_class(self, class: Option<PolicyIndex>) -> Self {
+        Write { class, ..self }
     }
 
     /// Checks the quotas before the content is read. The commit checks them if the content is larger.
@@ -68,6 +74,7 @@ impl Write<'_> {
     /// Takes the content. It is encrypted with `key`, or else by the container's default.
     pub(crate) fn upload(&self, key: Option<DataKey>) -> Result<Upload, StoreError> {
         let upload = self.store.upload(self.path.clone(), self.container.policy, false);
+        let upload = upload.at(DataLocation::for_write(self.container, self.class));
         if key.is_some() { Ok(upload.with_key(key)) } else { upload.in_container(self.container) }
     }
 
@@ -98,7 +105,9 @@ impl Write<'_> {
                 .map_err(WriteError::Store),
             false => Box::pin(self.store.commit_in_mode(mode, staged, object, condition)).await,
         };
-        Ok((event.settle(written).await?, mode))
+        let written = event.settle(written).await?;
+        self.store.recheck_written(&self.path, &written.record).await?;
+        Ok((written, mode))
     }
 
     /// The steps of [`Write::commit`] before the commit itself, for a multipart upload, which has its own retries.

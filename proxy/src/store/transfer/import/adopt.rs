@@ -15,7 +15,9 @@ use crate::store::transfer::incoming::{IMPORT, ORIGIN};
 use crate::store::transfer::job::{COVERAGE, EVERYTHING};
 use crate::store::transfer::remote::Result;
 use crate::store::transfer::{Check, Description, Incoming, Listed, TransferError, names, optional};
-use crate::store::{DELETE_MARKER, LISTED_MODIFIED, NewObject, Precondition, Staged, StoreError};
+use crate::store::{
+    DELETE_MARKER, DataLocation, LISTED_MODIFIED, NewObject, Precondition, Staged, StoreError,
+};
 
 /// The source's [`Description::fingerprint`] when the record was imported. Missing if the source would not tell.
 pub(super) const FINGERPRINT: &str = "x-object-sysmeta-transfer-fingerprint";
@@ -320,6 +322,7 @@ impl Incoming {
         record.headers.retain(|(name, _)| describes_content(name));
         record.headers.extend(held.headers.iter().filter(|(name, _)| !describes_content(name)).cloned());
         record.listing = held.listing.iter().filter(|(name, _)| name != STUB).cloned().collect();
+        DataLocation::of(&self.record.listing).write(&mut record.listing);
         set(&mut record.listing, LISTED_MODIFIED, listed_modified);
         let (timestamp, content_type, expires_at) =
             (held.timestamp, held.content_type.clone(), held.expires_at);

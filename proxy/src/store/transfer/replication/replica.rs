@@ -325,8 +325,14 @@ impl Store {
             self.replica_record(bucket, peer).await?;
         }
         let (store, policy) = (self.clone(), bucket.policy);
-        Ok(self
-            .finish_even_if_dropped(async move { store.apply_offer(&path, policy, &offer, incoming).await })
-            .await?)
+        let apply = async move {
+            let added = incoming.as_ref().map(|version| version.record.clone());
+            let outcome = store.apply_offer(&path, policy, &offer, incoming).await?;
+            if let Some(record) = added {
+                store.recheck_written(&path, &record).await?;
+            }
+            Ok::<_, StoreError>(outcome)
+        };
+        Ok(self.finish_even_if_dropped(apply).await?)
     }
 }

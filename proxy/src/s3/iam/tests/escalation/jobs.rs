@@ -65,6 +65,7 @@ const JOBS: [Job; 9] = [
         &["s3:ListBucketVersions", "s3:DeleteObject"],
         r#"{"bucket": "data", "prefix": "a/k", "to": "1970-01-01T00:00:00Z", "dry_run": true}"#,
     ),
+    post("/?kodiak-move=start", &[OWNERSHIP], r#"{"bucket": "data", "to": "Policy-0"}"#),
     post("/?kodiak-transfer=confirm", &[OWNERSHIP], r#"{"bucket": "data", "allow_loss": []}"#),
     post("/?kodiak-transfer=refill", &[OWNERSHIP], r#"{"bucket": "data"}"#),
     post("/?kodiak-transfer=start", &[OWNERSHIP], r#"{"source": "data", "bucket": "copy"}"#),

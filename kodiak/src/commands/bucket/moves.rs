@@ -1,0 +1,170 @@
+//! `kodiak bucket move`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use bytesize::ByteSize;
+use clap::Args;
+use kodiak_node::config::data;
+use kodiak_node::layout::count;
+use kodiak_node::moves::{Client, progress};
+use kodiak_node::output::{complain, say};
+use kodiak_node::s3_client::{TIMEOUT, Target};
+use kodiak_node::transfers::printable;
+use kodiak_proxy::store::{Amount, MovePlan, MoveReport};
+
+use crate::commands::cluster::{MoveNeeds, prepare_move};
+
+const EXAMPLES: &str = "Examples:
+  kodiak bucket move photos --to cold --dry-run      what would move, and whether it fits
+  kodiak bucket move photos --to cold --rate 200MiB
+  kodiak bucket move photos                          how far its move has come
+  kodiak bucket move                                 all unfinished moves
+Clients keep working meanwhile. The move continues if you interrupt the command, and after a crash.
+Run the command again to wait for it or to change its rate. To undo a move, move the bucket back.";
+
+/// See `kodiak bucket move --help`.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct Move {
+    /// The bucket or Swift container.
+    bucket: Option<String>,
+    /// Its new storage policy, from `kodiak cluster policy list`. Without it, the command only reports.
+    #[arg(long, value_name = "POLICY", requires = "bucket")]
+    to: Option<String>,
+    /// Move at most this much each second, such as 200MiB. Default: `storage.repair.rate`.
+    #[arg(long, value_name = "SIZE", value_parser = parse_rate, requires = "to")]
+    rate: Option<ByteSize>,
+    /// Change nothing. Say what would move, and which replicas would be added first.
+    #[arg(long, requires = "to", conflicts_with = "detach")]
+    dry_run: bool,
+    /// Do not wait for the objects to move.
+    #[arg(long, short, requires = "to")]
+    detach: bool,
+    /// Start even if the data may not fit.
+    #[arg(long, requires = "to")]
+    force: bool,
+    /// Storage account, such as `AUTH_test`. Default: the administrator's, or the owner of the bucket's name.
+    #[arg(long)]
+    account: Option<String>,
+    /// Print JSON.
+    #[arg(long)]
+    json: bool,
+    /// Data directory of a running node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
+    #[arg(long, env = "KODIAK_DATA")]
+    data: Option<PathBuf>,
+}
+
+fn parse_rate(text: &str) -> Result<ByteSize, String> {
+    let rate: ByteSize = text.strip_suffix("/s").unwrap_or(text).parse()?;
+    if rate < ByteSize::kib(64) { Err("the rate must be at least 64KiB".into()) } else { Ok(rate) }
+}
+
+pub fn run(arguments: Move) -> Result<()> {
+    let folder = arguments.data.clone().unwrap_or_else(data::default_folder);
+    let client = Client { target: Target::local(&folder, TIMEOUT), account: arguments.account.clone() };
+    match (&arguments.bucket, &arguments.to) {
+        (Some(bucket), Some(to)) => start(&arguments, &folder, &client, &client.plan(bucket, to)?),
+        (bucket, _) => report(&arguments, &client, bucket.as_deref()),
+    }
+}
+
+fn start(arguments: &Move, folder: &Path, client: &Client, plan: &MovePlan) -> Result<()> {
+    // With --json, standard output holds only the result.
+    let tell = |line: &str| if arguments.json { complain(format_args!("{line}")) } else { say!("{line}") };
+    describe_plan(plan).iter().for_each(|line| tell(line));
+
+    let needs = MoveNeeds {
+        record_policy: plan.record_policy.clone(),
+        to: plan.to.clone(),
+        bytes_by_policy: plan.moves.iter().map(|(policy, amount)| (policy.clone(), amount.bytes)).collect(),
+        dry_run: arguments.dry_run,
+        force: arguments.force,
+    };
+    prepare_move(folder, &needs)?;
+    if arguments.dry_run {
+        tell("This was a dry run. Nothing has changed.");
+        if arguments.json {
+            say!("{}", serde_json::to_string_pretty(plan)?);
+        }
+        return Ok(());
+    }
+
+    let mut report = client.start(&plan.bucket, &plan.to, arguments.rate.map(|rate| rate.as_u64()))?;
+    tell(&format!(
+        "New objects now go to {}. The others move at up to {} a second.",
+        report.to,
+        ByteSize(report.rate)
+    ));
+    if !arguments.detach {
+        report = client.follow(report)?;
+    }
+    if arguments.json {
+        say!("{}", serde_json::to_string_pretty(&report)?);
+    } else {
+        say!("{}", describe_report(&report));
+    }
+    Ok(())
+}
+
+fn report(arguments: &Move, client: &Client, bucket: Option<&str>) -> Result<()> {
+    let reports = client.reports(bucket)?;
+    if arguments.json {
+        say!("{}", serde_json::to_string_pretty(&reports)?);
+    } else if reports.is_empty() {
+        say!(
+            "{} is moving. Start a move with --to POLICY.",
+            if bucket.is_some() { "Nothing in this bucket" } else { "No bucket" }
+        );
+    } else {
+        reports.iter().for_each(|report| say!("{}", describe_report(report)));
+    }
+
+    ensure!(
+        reports.iter().all(|report| report.error.is_none()),
+        "a move has errors. See `kodiak status` for their cause"
+    );
+    Ok(())
+}
+
+fn amount(objects: u64, bytes: u64) -> String {
+    format!("{} ({})", count(objects as usize, "object"), ByteSize(bytes))
+}
+
+fn describe_plan(plan: &MovePlan) -> Vec<String> {
+    let MovePlan { bucket, account, current, to, .. } = plan;
+    let of = |it: &Amount| amount(it.objects, it.bytes);
+    let mut lines = vec![printable(&format!("The bucket {bucket} ({account}) has the policy {current}."))];
+    lines.extend(
+        plan.moves
+            .iter()
+            .map(|(from, it)| format!("To move from {from} to {to}: {}, with old versions.", of(it))),
+    );
+    if plan.moves.is_empty() {
+        lines.push(format!("No object has to move to {to}."));
+    }
+    if plan.stays.objects > 0 {
+        lines.push(format!("Stored with their metadata, or in {to} already: {}.", of(&plan.stays)));
+    }
+    if plan.keeps_class.objects > 0 {
+        lines.push(format!(
+            "Keeping a storage class that is at least as safe as {to}: {}.",
+            of(&plan.keeps_class)
+        ));
+    }
+    lines
+}
+
+fn describe_report(report: &MoveReport) -> String {
+    let MoveReport { bucket, account, to, .. } = report;
+    let moved = amount(report.moved_objects, report.moved_bytes);
+    let mut text = if report.finished {
+        format!("{bucket} ({account}) is in {to}. Moved {moved}.")
+    } else {
+        format!("{bucket} ({account}) is moving to {to}: {}. Moved {moved} so far.", progress(report))
+    };
+    if let Some(error) = &report.error {
+        text += &format!(" Last error: {error}.");
+    }
+    printable(&text)
+}
