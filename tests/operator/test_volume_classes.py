@@ -43,7 +43,8 @@ def test_a_volume_needs_only_the_ssds_and_survives_the_data_directory(machine, d
     image = add_image(node, bytes([70]) * (1 << 20))
     assert classes_with(machine, 70) == {"hdd"}
     volume = create(cinder, "volume", size=1, imageRef=image)
-    assert protection(cinder, volume)["survives"] == "disk"
+    # A standalone node cannot tell whether PostgreSQL is on one of its disks.
+    assert protection(cinder, volume)["survives"] == ("unknown" if database else "disk")
     attachment, url = attach(cinder, volume)
     cinder("POST", f"{attachment}/action", json={"os-complete": None})
 
