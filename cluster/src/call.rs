@@ -34,6 +34,7 @@ use crate::{
 
 mod classes;
 mod query;
+mod records;
 mod replicas;
 
 /// The method that all messages are calls of.
@@ -310,6 +311,11 @@ pub async fn answer(
     if request.uri().path() == classes::PATH {
         let caller = membership.identify(certificate.map(|der| der.as_ref()));
         let served = timeout(MAJORITY + ANSWER, classes::serve(membership.clone(), caller, request)).await;
+        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
+    }
+    if request.uri().path() == records::PATH {
+        let caller = membership.identify(certificate.map(|der| der.as_ref()));
+        let served = timeout(MAJORITY + ANSWER, records::serve(membership.clone(), caller, request)).await;
         return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
     }
     if request.uri().path() == query::PATH {

@@ -51,7 +51,7 @@ pub struct ClusterMap {
     pub containers: RingFile,
     /// Replicas of accounts and containers, once there are as many devices.
     pub directory_replicas: u16,
-    /// Storage policies, by their index.
+    /// Storage policies, by their index, and their [record rings](Policy::records_of).
     pub policies: Vec<Policy>,
     /// Index of the policy of containers that name none.
     pub default_policy: u16,
@@ -344,7 +344,11 @@ impl ClusterMap {
         let directories =
             directories.into_iter().map(|(name, ring)| (name.to_owned(), ring, self.directory_replicas));
         let policies = self.policies.iter();
-        directories.chain(policies.map(|p| (format!("object ({})", p.name), &p.ring, p.replicas)))
+        let name = |entry: &Policy| match entry.records_of().and_then(|owner| self.policies.get(owner)) {
+            Some(owner) => format!("record ({})", owner.name),
+            None => format!("object ({})", entry.name),
+        };
+        directories.chain(policies.map(move |p| (name(p), &p.ring, p.replicas)))
     }
 
     /// Its rings and policies for the store; `key` hashes names.
@@ -408,7 +412,11 @@ impl ClusterMap {
                 }
             }
         }
-        Ok(())
+        // The key plays no part in the check, and every ring has just been read.
+        match self.placement(PlacementKey::new([0; 32])) {
+            Ok(placement) => placement.check_record_rings().or_else(wrong),
+            Err(error) => wrong(error.to_string()),
+        }
     }
 }
 

@@ -23,6 +23,7 @@ mod abstain;
 pub(crate) mod audit;
 mod classes;
 mod propose;
+mod records;
 mod settle;
 
 /// For how long a process that has said hello counts as alive.

@@ -130,6 +130,9 @@ pub fn describe_device_change(change: &DeviceChange) -> (&'static str, String) {
         DeviceChange::Accept(name) => ("AcceptDevice", name.clone()),
         DeviceChange::AddPolicy(policy) => ("AddPolicy", policy.name.clone()),
         DeviceChange::SetClasses(change) => ("SetClasses", change.to_string()),
+        DeviceChange::RaiseRecords(count) => {
+            ("RaiseRecords", format!("replicas={} {}", count.replicas, count.policies.join(" ")))
+        }
         DeviceChange::SetReplicas(count) => {
             ("SetReplicas", format!("replicas={} {}", count.replicas, count.policies.join(" ")))
         }

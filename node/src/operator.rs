@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use kodiak_cluster::change::ClassChange;
+use kodiak_cluster::change::{ClassChange, RecordCount};
 use kodiak_cluster::message::{CallError, NodeStatus};
 use kodiak_cluster::{
     Change, ClusterMap, Epoch, Fingerprint, Home, Peer, Peers, Refusal, Request, Response, TlsPeers,
@@ -128,18 +128,33 @@ impl Operator {
 
     /// Has the first voter that responds change the classes, starting with this node.
     pub fn set_classes(&mut self, change: &ClassChange) -> Result<()> {
+        self.ask_voters("the classes", async |peers, peer| peers.set_classes(peer, change.clone()).await)
+    }
+
+    /// Has the first voter that responds raise the replicas of records, starting with this node.
+    pub fn raise_records(&mut self, count: &RecordCount) -> Result<()> {
+        self.ask_voters("the replica count", async |peers, peer| {
+            peers.raise_records(peer, count.clone()).await
+        })
+    }
+
+    fn ask_voters(
+        &mut self,
+        subject: &str,
+        call: impl AsyncFn(&TlsPeers, &Peer) -> Result<Response, CallError>,
+    ) -> Result<()> {
         let mut voters = self.members();
         voters.retain(|peer| self.map.voters().any(|voter| voter.name == peer.name));
         let mut failures = Vec::new();
         for peer in voters {
-            match self.runtime.block_on(self.peers.set_classes(&peer, change.clone())) {
+            match self.runtime.block_on(call(&self.peers, &peer)) {
                 Ok(Response::Done(_)) => return self.refresh(),
                 Ok(Response::Refused(refusal)) => return Err(refusal.into()),
                 Ok(_) => failures.push(format!("{}: unexpected response", peer.name)),
                 Err(CallError(error)) => failures.push(format!("{}: {error}", peer.name)),
             }
         }
-        bail!("no voting node accepted the classes ({})", failures.join("; "))
+        bail!("no voting node accepted {subject} ({})", failures.join("; "))
     }
 
     /// Gets the newest map that a member has.

@@ -1,9 +1,9 @@
 //! The ring while it is being changed.
 
-use crate::RingError;
 use crate::class::Classes;
 use crate::rebalance;
 use crate::ring::{Assignment, Device, Ring};
+use crate::{PolicyIndex, RingError};
 
 /// 2^24 partitions: 256 for each of the most devices, and 100 MB of memory at three replicas.
 pub const MAX_PART_POWER: u8 = 24;
@@ -86,6 +86,7 @@ pub struct RingBuilder {
     /// For each partition: the hour after that in which a replica last moved; 0 for never.
     pub(crate) moved_at: Vec<u32>,
     pub(crate) classes: Classes,
+    pub(crate) records_of: Option<PolicyIndex>,
 }
 
 impl RingBuilder {
@@ -116,6 +117,7 @@ impl RingBuilder {
             assignment: None,
             moved_at: Vec::new(),
             classes: Classes::default(),
+            records_of: None,
         };
         builder.set_replicas(replicas)?;
         builder.epoch = 1;
@@ -300,7 +302,7 @@ impl RingBuilder {
         for device in devices.iter_mut().filter(|device| !self.classes.admits(device)) {
             device.weight = 0.0;
         }
-        Ok(Ring::new(self.part_power, self.epoch, devices, assignment, self.classes.clone()))
+        Ok(Ring::new(self.part_power, self.epoch, devices, assignment, self.classes.clone(), self.records_of))
     }
 
     /// Bits of the hash that choose the partition.

@@ -5,7 +5,7 @@
 //! | offset | bytes | what |
 //! | --- | --- | --- |
 //! | 0 | 8 | magic `KODKRING` |
-//! | 8 | 4 | format version: 1, or 2 if the ring or a device has a class |
+//! | 8 | 4 | format version: 1, or 2 if the ring or a device has a class, or it is a record ring |
 //! | 12 | 4 | partition power |
 //! | 16 | 8 | replica count (f64) |
 //! | 24 | 8 | overload (f64) |
@@ -18,20 +18,22 @@
 //! | 64 | | *n* devices: id, region, zone (4 bytes each), leaves (1: 0 or 1), weight (8, f64), node and name (each: 2 bytes length, UTF-8) |
 //! | | 2 × *s* × 2^power | slots: position of the device in the table, 65,535 for none |
 //! | | 4 × 2^power | hour after each partition's last move, 0 for never (absent when *s* is 0) |
+//! | | 2 | only in version 2: the policy whose records the ring places, 65,535 if it is not a record ring |
 //! | | | only in version 2: the class of the ring, then of each device (each: 1 byte length, 0 for none, ASCII) |
 //! | end - 32 | 32 | BLAKE3 of everything before |
 
 use std::path::Path;
 
-use crate::RingError;
 use crate::builder::{MAX_DEVICES, MAX_PART_POWER, MAX_REPLICAS, RingBuilder, check_name, check_weight};
 use crate::class::check_class;
 use crate::ring::{Assignment, Device, NO_DEVICE, Ring};
+use crate::{PolicyIndex, RingError};
 
 pub(crate) const MAGIC: &[u8; 8] = b"KODKRING";
 pub(crate) const VERSION: u32 = 1;
-/// Releases up to 0.3.0 refuse it. They would spread the data over all classes.
+/// Releases up to 0.3.0 refuse it. They would spread the data over all classes, and look for records in the wrong ring.
 const VERSION_WITH_CLASSES: u32 = 2;
+const NO_POLICY: u16 = u16::MAX;
 const CHECKSUM: usize = 32;
 /// Epochs grow by one with each change: none comes near this, and none that is read can overflow.
 pub(crate) const MAX_EPOCH: u64 = u64::MAX / 2;
@@ -76,7 +78,8 @@ impl RingBuilder {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.extend_from_slice(MAGIC);
-        let version = if self.classes.is_empty() { VERSION } else { VERSION_WITH_CLASSES };
+        let is_plain = self.classes.is_empty() && self.records_of.is_none();
+        let version = if is_plain { VERSION } else { VERSION_WITH_CLASSES };
         out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&u32::from(self.part_power).to_le_bytes());
         out.extend_from_slice(&self.replicas.to_le_bytes());
@@ -103,6 +106,7 @@ impl RingBuilder {
             self.moved_at.iter().for_each(|hour| out.extend_from_slice(&hour.to_le_bytes()));
         }
         if version == VERSION_WITH_CLASSES {
+            out.extend_from_slice(&self.records_of.map_or(NO_POLICY, |policy| policy.0).to_le_bytes());
             let of_devices = self.devices.iter().map(|device| self.classes.of(device));
             for class in [self.classes.limit()].into_iter().chain(of_devices).map(Option::unwrap_or_default) {
                 out.push(class.len() as u8);
@@ -255,6 +259,7 @@ fn parse(bytes: &[u8]) -> Result<(RingBuilder, &[u8]), RingError> {
         builder.assignment = Some(Assignment { stride, slots });
     }
     if version == VERSION_WITH_CLASSES {
+        builder.records_of = Some(cursor.u16()?).filter(|index| *index != NO_POLICY).map(PolicyIndex);
         builder.classes.limit = cursor.class()?;
         for device in &builder.devices {
             builder.classes.devices.extend(cursor.class()?.map(|class| (device.id, class)));

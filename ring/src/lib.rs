@@ -15,6 +15,7 @@ mod hash;
 mod partition;
 mod random;
 mod rebalance;
+mod records;
 mod report;
 mod ring;
 mod settle;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::handoff::Handoffs;
 use crate::topology::DomainIndex;
-use crate::{Classes, Partition, Partitions, Place};
+use crate::{Classes, Partition, Partitions, Place, PolicyIndex};
 
 /// A device of the ring.
 #[derive(Clone, PartialEq, Debug)]
@@ -57,6 +57,7 @@ pub(crate) struct Tables {
     pub(crate) domains: DomainIndex,
     pub(crate) assignment: Assignment,
     pub(crate) classes: Classes,
+    pub(crate) records_of: Option<PolicyIndex>,
 }
 
 impl Tables {
@@ -77,9 +78,12 @@ impl Ring {
         devices: Vec<Device>,
         assignment: Assignment,
         classes: Classes,
+        records_of: Option<PolicyIndex>,
     ) -> Ring {
         let domains = DomainIndex::new(&devices);
-        Ring { tables: Arc::new(Tables { part_power, epoch, devices, domains, assignment, classes }) }
+        Ring {
+            tables: Arc::new(Tables { part_power, epoch, devices, domains, assignment, classes, records_of }),
+        }
     }
 
     /// Bits of the hash that choose the partition.
@@ -120,6 +124,11 @@ impl Ring {
     /// The classes of the ring and its devices.
     pub fn classes(&self) -> &Classes {
         &self.tables.classes
+    }
+
+    /// The storage policy whose records this ring places, if it is a record ring.
+    pub fn records_of(&self) -> Option<PolicyIndex> {
+        self.tables.records_of
     }
 
     /// The replicas that are still assigned to devices outside the ring's class.

@@ -25,6 +25,7 @@ mod placement;
 mod policies;
 pub mod pool;
 mod record;
+mod record_rings;
 mod relay;
 #[cfg(feature = "remote")]
 pub mod remote;

@@ -20,14 +20,14 @@ pub struct Placement {
     pub accounts: Ring,
     /// Ring of the containers.
     pub containers: Ring,
-    /// The storage policies, by [`PolicyIndex`].
+    /// The storage policies, by [`PolicyIndex`], and their record rings. [`Placement::policies`] leaves those out.
     pub objects: Vec<Policy>,
     /// The policy of containers that name none.
     pub default_policy: PolicyIndex,
 }
 
 impl Placement {
-    /// The account ring, the container ring, then the ring of each policy.
+    /// The account ring, the container ring, then the ring of each entry of `objects`.
     pub fn rings(&self) -> impl Iterator<Item = &Ring> {
         [&self.accounts, &self.containers].into_iter().chain(self.objects.iter().map(|policy| &policy.ring))
     }
@@ -47,7 +47,7 @@ pub struct Policy {
     pub deprecated: bool,
     /// Every partition still is where the ring had it first.
     pub unmoved: bool,
-    /// Ring of its records and blocks.
+    /// Ring of its blocks, and of its records unless it has a [record ring](Placement::record_ring).
     pub ring: Ring,
     /// How its blocks are kept.
     pub protection: Protection,
@@ -80,7 +80,8 @@ impl Policy {
         }
     }
 
-    /// On how many devices of a partition its records are: the first ones.
+    /// On how many devices of a partition its records are: the first ones. If the policy may have a record ring, ask
+    /// its [`Placement::record_holder`].
     pub fn record_replicas(&self) -> usize {
         match self.protection {
             Protection::Replicated => self.ring.replicas(),
@@ -253,10 +254,16 @@ struct PlacedPolicy {
     placed: PlacedRing,
     codec: Option<Arc<Codec>>,
     mode: Mode,
+    /// The entry that is its record ring.
+    records: Option<PolicyIndex>,
 }
 
 impl PlacedPolicy {
-    fn new(policy: Policy, nodes: &Nodes) -> Result<PlacedPolicy, PlacementError> {
+    fn new(
+        policy: &Policy,
+        records: Option<PolicyIndex>,
+        nodes: &Nodes,
+    ) -> Result<PlacedPolicy, PlacementError> {
         match policy.check() {
             // The first nodes of a new cluster may have too few devices. Blocks are refused until the ring has grown.
             Err(PlacementError::Fragments { code, replicas }) if replicas < code.fragments() => {}
@@ -266,7 +273,16 @@ impl PlacedPolicy {
             Protection::Replicated => None,
             Protection::Erasure(code) => Some(Arc::new(Codec::new(code))),
         };
-        Ok(PlacedPolicy { mode: policy.mode, placed: PlacedRing::new(policy.ring, nodes)?, codec })
+        Ok(PlacedPolicy {
+            mode: policy.mode,
+            placed: PlacedRing::new(policy.ring.clone(), nodes)?,
+            codec,
+            records,
+        })
+    }
+
+    fn is_record_ring(&self) -> bool {
+        self.placed.ring.records_of().is_some()
     }
 }
 
@@ -276,7 +292,9 @@ impl Map {
         let label =
             |policy: &Policy| PolicyLabel { name: policy.name.clone(), deprecated: policy.deprecated };
         let labels = placement.objects.iter().map(label).collect();
-        let policies = Arc::new(Policies::new(labels, placement.default_policy));
+        let record_ring = |policy| placement.record_ring(policy).map(|(entry, _)| entry);
+        let hidden = placement.policies().filter_map(|(policy, _)| record_ring(policy)).collect();
+        let policies = Arc::new(Policies::new(labels, placement.default_policy).hiding(hidden));
         let strength =
             |index: u16| placement.objects.get(usize::from(index)).map(Policy::equivalent_replicas);
         let bulk_policy = if strength(placement.default_policy.0) < strength(0) {
@@ -292,13 +310,16 @@ impl Map {
             && placement.objects.first().is_some_and(is_beside_metadata)
             && strength(0) >= strength(bulk_policy.0);
         let internal_policy = if prefers_first { PolicyIndex(0) } else { bulk_policy };
-        let objects = placement.objects.into_iter().map(|policy| PlacedPolicy::new(policy, nodes));
+        let objects = placement.objects.iter().zip(0..);
+        let objects =
+            objects.map(|(policy, index)| PlacedPolicy::new(policy, record_ring(PolicyIndex(index)), nodes));
+        let objects = objects.collect::<Result<_, _>>()?;
         Ok(Map {
             key: placement.key,
             nodes: nodes.clone(),
             accounts: PlacedRing::new(placement.accounts, nodes)?,
             containers: PlacedRing::new(placement.containers, nodes)?,
-            objects: objects.collect::<Result<_, _>>()?,
+            objects,
             policies,
             internal_policy,
             bulk_policy,
@@ -376,6 +397,21 @@ impl Map {
         self.replicas(Tree::Objects(policy), self.partition_of(Tree::Objects(policy), place)?)
     }
 
+    /// The replicas that a policy's records have now. New ones count before they are backfilled.
+    pub fn record_replicas(&self, policy: PolicyIndex) -> Result<usize, NodeError> {
+        let holder = self.record_holder(policy)?;
+        let replicas = holder.placed.ring.replicas();
+        Ok(holder.codec.as_ref().map_or(replicas, |codec| codec.code().record_replicas().min(replicas)))
+    }
+
+    /// The replicas that records need to survive what a policy's blocks do. See [`Protection::equivalent_replicas`].
+    pub fn equivalent_replicas(&self, policy: PolicyIndex) -> Result<usize, NodeError> {
+        let PlacedPolicy { placed, codec, .. } = self.policy(policy)?;
+        let protection =
+            codec.as_ref().map_or(Protection::Replicated, |codec| Protection::Erasure(codec.code()));
+        Ok(protection.equivalent_replicas(placed.ring.replicas()))
+    }
+
     /// The devices that hold the blocks of a place: under an erasure code one for each fragment, in order.
     pub fn block_replicas(&self, policy: PolicyIndex, place: Place) -> Result<Vec<Replica>, NodeError> {
         Ok(self.policy(policy)?.placed.replicas_of(place))
@@ -405,7 +441,7 @@ impl Map {
 
     /// Every tree that a device may have something of.
     pub fn trees(&self) -> Vec<Tree> {
-        let policies = (0..self.objects.len()).map(|policy| PolicyIndex(policy as u16));
+        let policies = self.policies.iter().map(|(policy, _)| policy);
         let trees = policies.flat_map(|policy| [Tree::Objects(policy), Tree::Blocks(policy)]);
         [Tree::Accounts, Tree::Containers].into_iter().chain(trees).collect()
     }
@@ -423,10 +459,8 @@ impl Map {
     /// The devices that hold a partition of a tree; none that hold one of another power.
     pub fn replicas(&self, tree: Tree, partition: Partition) -> Result<Vec<Replica>, NodeError> {
         let mut replicas = self.ring_of(tree)?.replicas(partition);
-        if let Tree::Objects(policy) = tree
-            && let Some(codec) = &self.policy(policy)?.codec
-        {
-            replicas.truncate(codec.code().record_replicas());
+        if let Tree::Objects(policy) = tree {
+            replicas.truncate(self.record_replicas(policy)?);
         }
         Ok(replicas)
     }
@@ -482,8 +516,14 @@ impl Map {
         Ok(match tree {
             Tree::Accounts => &self.accounts,
             Tree::Containers => &self.containers,
-            Tree::Objects(policy) | Tree::Blocks(policy) => &self.policy(policy)?.placed,
+            Tree::Objects(policy) => &self.record_holder(policy)?.placed,
+            Tree::Blocks(policy) => &self.policy(policy)?.placed,
         })
+    }
+
+    fn record_holder(&self, policy: PolicyIndex) -> Result<&PlacedPolicy, NodeError> {
+        let own = self.policy(policy)?;
+        Ok(own.records.map_or(own, |entry| &self.objects[usize::from(entry.0)]))
     }
 
     /// What the policy does when a majority does not answer.
@@ -498,6 +538,6 @@ impl Map {
 
     fn policy(&self, policy: PolicyIndex) -> Result<&PlacedPolicy, NodeError> {
         let missing = || NodeError::Unavailable(format!("storage policy {} has no ring", policy.0));
-        self.objects.get(usize::from(policy.0)).ok_or_else(missing)
+        self.objects.get(usize::from(policy.0)).filter(|entry| !entry.is_record_ring()).ok_or_else(missing)
     }
 }

@@ -13,6 +13,8 @@ pub struct Policies {
     /// By [`PolicyIndex`].
     list: Vec<PolicyLabel>,
     default: PolicyIndex,
+    /// The entries of `list` that are record rings. They only keep the indexes of later policies valid.
+    hidden: Vec<PolicyIndex>,
 }
 
 /// A storage policy to its users.
@@ -27,17 +29,23 @@ pub struct PolicyLabel {
 impl Policies {
     /// Policies by their index.
     pub fn new(list: Vec<PolicyLabel>, default: PolicyIndex) -> Policies {
-        Policies { list, default }
+        Policies { list, default, hidden: Vec::new() }
     }
 
-    /// Each policy.
+    /// The same without the entries that are record rings.
+    pub(crate) fn hiding(self, hidden: Vec<PolicyIndex>) -> Policies {
+        Policies { hidden, ..self }
+    }
+
+    /// Each policy. Their indexes can have gaps.
     pub fn iter(&self) -> impl Iterator<Item = (PolicyIndex, &PolicyLabel)> {
-        self.list.iter().enumerate().map(|(index, label)| (PolicyIndex(index as u16), label))
+        let all = self.list.iter().enumerate().map(|(index, label)| (PolicyIndex(index as u16), label));
+        all.filter(|(index, _)| !self.hidden.contains(index))
     }
 
     /// How many there are.
     pub fn count(&self) -> usize {
-        self.list.len()
+        self.list.len() - self.hidden.len()
     }
 
     /// The policy of a name, in any case.
@@ -47,7 +55,8 @@ impl Policies {
 
     /// The name of a policy; empty if there is none.
     pub fn name(&self, index: PolicyIndex) -> &str {
-        self.list.get(usize::from(index.0)).map_or("", |label| &label.name)
+        let label = self.list.get(usize::from(index.0)).filter(|_| !self.hidden.contains(&index));
+        label.map_or("", |label| &label.name)
     }
 
     /// The policy of containers that name none.

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kodiak_ring::{Partition, Place, PolicyIndex, Ring};
+use kodiak_ring::{Partition, Place, Ring};
 use serde::{Deserialize, Serialize};
 
 use crate::{NodeError, Placement, Tree};
@@ -228,10 +228,15 @@ impl Placement {
             assignment(Tree::Accounts, accounts, accounts.replicas(), false),
             assignment(Tree::Containers, containers, containers.replicas(), false),
         ];
-        for (index, policy) in (0..).map(PolicyIndex).zip(&self.objects) {
-            let (ring, unmoved) = (&policy.ring, policy.unmoved);
-            all.push(assignment(Tree::Objects(index), ring, policy.record_replicas(), unmoved));
-            all.push(assignment(Tree::Blocks(index), ring, ring.replicas(), unmoved));
+        for (index, policy) in self.policies() {
+            let records = self.record_holder(policy);
+            all.push(assignment(
+                Tree::Objects(index),
+                &records.ring,
+                records.record_replicas(),
+                records.unmoved,
+            ));
+            all.push(assignment(Tree::Blocks(index), &policy.ring, policy.ring.replicas(), policy.unmoved));
         }
         all
     }

@@ -93,11 +93,17 @@ impl Placement {
     /// What the objects of one of its policies survive. Reading them also needs their account and container, and the
     /// container's shard map, which is a record of the first policy.
     pub fn tolerance(&self, policy: &Policy) -> Tolerance {
+        self.tolerance_across(policy, policy)
+    }
+
+    /// Like [`Placement::tolerance`], for objects that have their records in one policy and their blocks in another.
+    pub fn tolerance_across(&self, records: &Policy, blocks: &Policy) -> Tolerance {
         let listings =
             [&self.accounts, &self.containers].map(|ring| Tolerance::of_majority(ring, ring.replicas()));
-        let records = self.objects.first().into_iter().chain([policy]);
+        let records =
+            self.objects.first().into_iter().chain([records]).map(|policy| self.record_holder(policy));
         let records = records.map(|policy| Tolerance::of_majority(&policy.ring, policy.record_replicas()));
-        let blocks = Tolerance::of_ring(&policy.ring, policy.ring.replicas(), policy.data_fragments());
+        let blocks = Tolerance::of_ring(&blocks.ring, blocks.ring.replicas(), blocks.data_fragments());
         records.chain(listings).fold(blocks, Tolerance::weaker)
     }
 }

@@ -10,6 +10,9 @@ use super::rings::{refuses, settle_rings};
 use super::{ChangeError, Moment, NewPolicy, Standings};
 use crate::{ClusterMap, Member, RingFile};
 
+/// The position of the first policy's ring in [`ClusterMap::rings`].
+const FIRST_POLICY: usize = 2;
+
 /// New classes for devices and rings. `None` removes a class, and whatever is not named keeps its own.
 ///
 /// It is not a [`Change`](super::Change), because that cannot gain a variant.
@@ -18,7 +21,7 @@ use crate::{ClusterMap, Member, RingFile};
 pub struct ClassChange {
     /// By node and device.
     pub devices: BTreeMap<String, BTreeMap<String, Option<String>>>,
-    /// By position in [`ClusterMap::rings`].
+    /// By position in [`ClusterMap::rings`]. A record ring gets the class of its policy.
     pub rings: BTreeMap<usize, Option<String>>,
 }
 
@@ -75,6 +78,7 @@ impl ClassChange {
                 ring.set_device_class(id, class.as_deref()).map_err(|error| refuses(name, &error))?;
             }
         }
+        let position = ring.records_of().map_or(position, |policy| FIRST_POLICY + usize::from(policy.0));
         if let Some(class) = self.rings.get(&position) {
             ring.limit_to_class(class.as_deref()).map_err(|error| refuses(name, &error))?;
         }

@@ -10,7 +10,7 @@ use super::{ChangeError, Moment, NewPolicy, PolicyUpdate, Standings};
 use crate::{ClusterMap, Member, Mode, Policy, RingFile};
 
 /// Policies at most: each has a ring in the map.
-const MAX_POLICIES: usize = 32;
+pub(super) const MAX_POLICIES: usize = 32;
 /// Copies of a replicated policy at most.
 pub(super) const MAX_REPLICAS: u16 = 16;
 
@@ -73,8 +73,7 @@ pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(),
 
 /// A policy gets another name, is deprecated or no longer, or becomes the default.
 pub(super) fn set(map: &mut ClusterMap, name: &str, update: &PolicyUpdate) -> Result<(), ChangeError> {
-    let found = map.policies.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
-    let index = found.ok_or_else(|| ChangeError::NoPolicy { name: name.to_owned() })?;
+    let index = map.find_policy(name)?;
     if let Some(renamed) = update.name.as_ref().filter(|renamed| **renamed != map.policies[index].name) {
         if !renamed.eq_ignore_ascii_case(name) {
             check_new_name(map, renamed)?;

@@ -6,13 +6,14 @@ use kodiak_storage_api::{ErasureCode, Protection, Tolerance};
 
 use super::ChangeError;
 use super::classes::{devices_per_node, require_devices};
+use super::records::follow_policies;
 use super::rings::refuses;
 use crate::ClusterMap;
 
 /// The replica count that survives what the strongest policy does.
 pub(super) fn metadata_replicas(map: &ClusterMap) -> u16 {
-    let each =
-        map.policies.iter().map(|policy| policy.protection.equivalent_replicas(policy.replicas.into()));
+    let policies = map.policies.iter().filter(|policy| policy.records_of().is_none());
+    let each = policies.map(|policy| policy.protection.equivalent_replicas(policy.replicas.into()));
     each.max().unwrap_or(1) as u16
 }
 
@@ -24,6 +25,7 @@ pub(super) fn raise_metadata(map: &mut ClusterMap) {
     {
         first.replicas = first.replicas.max(needed);
     }
+    follow_policies(map);
 }
 
 /// The node failures that a code survives when its fragments are spread as evenly as the devices allow.

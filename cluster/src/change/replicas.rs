@@ -62,11 +62,12 @@ impl ReplicaCount {
     fn selected_policies(&self, map: &ClusterMap) -> Result<Vec<usize>, ChangeError> {
         let is_replicated = |index: &usize| map.policies[*index].protection == Protection::Replicated;
         if self.policies.is_empty() {
-            return Ok((0..map.policies.len()).filter(is_replicated).collect());
+            let policies =
+                (0..map.policies.len()).filter(|index| map.policies[*index].records_of().is_none());
+            return Ok(policies.filter(is_replicated).collect());
         }
         let find = |name: &String| {
-            let index = map.policies.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
-            let index = index.ok_or_else(|| ChangeError::NoPolicy { name: name.clone() })?;
+            let index = map.find_policy(name)?;
             let error = "the policy is erasure-coded, so it has no replica count".to_owned();
             // With the count that matches the code, only accounts and containers are meant. No other policy may change.
             let raises_first = is_replicated(&0) && map.policies[0].replicas < self.replicas;

@@ -9,7 +9,7 @@ use super::{Membership, peer};
 use crate::change::{ClassChange, join_class};
 use crate::{Change, ClusterMap, Refusal, Request, Response};
 
-/// The beginnings of the versions that cannot decode a map with classes.
+/// The beginnings of the versions that cannot decode a map with classes or record rings.
 const WITHOUT_CLASSES: [&str; 3] = ["0.1.", "0.2.", "0.3."];
 
 impl Membership {
@@ -50,7 +50,7 @@ impl Membership {
         }
         self.propose(|base| async move {
             if !base.has_classes() {
-                self.require_support(&base).await?;
+                self.require_support(&base, "device classes").await?;
             }
             let standings = self.standings(&base, None).await;
             let change = change.clone();
@@ -61,7 +61,7 @@ impl Membership {
     }
 
     /// Asks the running processes. A record of their releases would not show a downgrade.
-    async fn require_support(&self, map: &ClusterMap) -> Result<(), Refusal> {
+    pub(super) async fn require_support(&self, map: &ClusterMap, feature: &str) -> Result<(), Refusal> {
         let mut calls = JoinSet::new();
         for peer in map.members.iter().filter(|it| it.has_started() && it.name != self.name).map(peer) {
             let peers = self.peers.clone();
@@ -82,7 +82,7 @@ impl Membership {
         }
         behind.sort();
         Err(Refusal::Failed(format!(
-            "not every node supports device classes yet. Upgrade and start these nodes, or remove them: {}",
+            "not every node supports {feature} yet. Upgrade and start these nodes, or remove them: {}",
             behind.join(", ")
         )))
     }

@@ -460,3 +460,22 @@ async fn classes_wait_until_every_member_runs_a_release_that_reads_them() {
     cluster.network.cut.write().clear();
     assert!(first.set_classes(&change).await.unwrap().has_classes());
 }
+
+#[tokio::test]
+async fn record_rings_wait_until_every_member_runs_a_release_that_reads_them() {
+    let cluster = Cluster::new(4, 1);
+    let first = cluster.start("n1");
+    let report = Box::new(Machine { version: "0.3.0", ..cluster.machine("n2") });
+    let released = Membership::new(Parts { report, ..cluster.parts("n2") });
+    cluster.network.members.write().insert("n2".into(), released);
+    cluster.network.cut.write().insert("n4".into());
+    let count = crate::change::RecordCount::new(5, vec!["gold".into()]);
+
+    let refusal = first.raise_records(&count).await.unwrap_err().to_string();
+    assert!(refusal.contains("record rings") && refusal.ends_with("or remove them: n2, n4"), "{refusal}");
+    assert!(!first.map().has_record_rings());
+
+    cluster.start("n2");
+    cluster.network.cut.write().clear();
+    assert!(first.raise_records(&count).await.unwrap().has_record_rings());
+}

@@ -41,7 +41,11 @@ fn standalone(settings: &Settings, sources: &Sources) -> Result<Layout> {
     let listings = listings.into_iter().filter_map(|(name, path)| Some((name.to_owned(), path.as_ref()?)));
     let policies = sources.inventory.lock().object_rings.clone();
     let files = listings.chain(policies.iter().map(|(name, path)| (format!("object ({name})"), path)));
-    let rings = files.map(|(name, path)| Ok(ring(name, &RingBuilder::load(path)?)));
+    let rings = files.map(|(name, path)| {
+        let file = RingBuilder::load(path)?;
+        let owner = file.records_of().and_then(|policy| policies.get(usize::from(policy.0)));
+        Ok(ring(owner.map_or(name, |(owner, _)| format!("record ({owner})")), &file))
+    });
     Ok(Layout { nodes: vec![node], rings: rings.collect::<Result<_>>()? })
 }
 

@@ -1,12 +1,16 @@
-//! Computes the rings that a change of classes leads to, with the code that later makes the moves.
+//! Computes the rings that a change of classes or replicas leads to, with the code that later makes the moves.
 
 use anyhow::{Result, ensure};
 use kodiak_cluster::change::{self, ClassChange, Standings};
 use kodiak_cluster::{Change, ClusterMap};
-use kodiak_storage_api::Placement;
+use kodiak_ring::RingBuilder;
+use kodiak_storage_api::{Placement, Policy, Protection};
 
+use super::METADATA_RINGS;
+use super::review::raise::Raise;
 use crate::config::settings::Settings;
-use crate::object_plane::{placement, ring_files};
+use crate::object_plane::placement;
+use crate::object_plane::ring_files::{self, RingFile};
 
 /// More than the replicas of any ring.
 const MAX_STEPS: usize = 128;
@@ -29,9 +33,13 @@ pub(super) fn after(
 }
 
 fn of_cluster(map: &ClusterMap, change: &ClassChange) -> Result<ClusterMap> {
-    let rest = u64::from(map.accounts.builder()?.min_part_hours()) * 3600;
+    let now = std::time::UNIX_EPOCH.elapsed()?.as_secs();
+    settled(change.apply(map, now, &Standings::default())?.unwrap_or_else(|| map.clone()))
+}
+
+fn settled(mut last: ClusterMap) -> Result<ClusterMap> {
+    let rest = u64::from(last.accounts.builder()?.min_part_hours()) * 3600;
     let mut now = std::time::UNIX_EPOCH.elapsed()?.as_secs();
-    let mut last = change.apply(map, now, &Standings::default())?.unwrap_or_else(|| map.clone());
     for _ in 0..MAX_STEPS {
         now += rest;
         let Some(next) = change::apply(&last, &Change::Settle, now)? else { break };
@@ -48,6 +56,55 @@ fn of_standalone(settings: &Settings, change: &ClassChange) -> Result<Placement>
         file.set_classes(position, change)?;
         while file.step(&[])? {}
         *ring = file.ring.ring()?;
+    }
+    Ok(placement)
+}
+
+/// The rings after the last step of a raise. `map` is `None` on a standalone node.
+pub(super) fn after_raise(
+    settings: &Settings,
+    map: Option<&ClusterMap>,
+    current: &Placement,
+    raise: &Raise,
+) -> Result<Placement> {
+    let Some(map) = map else { return standalone_after_raise(settings, current.clone(), raise) };
+
+    let mut next = raise.record_count(current).apply(map)?.unwrap_or_else(|| map.clone());
+    if let Some(count) = raise.replica_count(current) {
+        next = count.apply(&next)?.unwrap_or(next);
+    }
+    Ok(settled(next)?.placement(placement::key(settings)?)?)
+}
+
+fn standalone_after_raise(settings: &Settings, mut placement: Placement, raise: &Raise) -> Result<Placement> {
+    let files = ring_files::load(settings)?;
+    let replicas = usize::from(raise.replicas);
+    let grown = |position: usize, ring: RingBuilder| {
+        let mut file = RingFile { path: files[position].path.clone(), ring };
+        while file.grow(replicas)? {}
+        anyhow::Ok(file.ring.ring()?)
+    };
+    let grown_file = |position: usize| grown(position, files[position].ring.clone());
+    placement.accounts = grown_file(0)?;
+    placement.containers = grown_file(1)?;
+
+    for policy in raise.whole.iter().chain(&raise.records) {
+        let index = usize::from(policy.0);
+        let position = METADATA_RINGS.end + index;
+        let records = placement.objects[index].record_replicas();
+        let is_whole = raise.whole.contains(policy);
+        if is_whole {
+            placement.objects[index].ring = grown_file(position)?;
+        }
+
+        match placement.record_ring(*policy).map(|(entry, _)| usize::from(entry.0)) {
+            Some(entry) => placement.objects[entry].ring = grown_file(METADATA_RINGS.end + entry)?,
+            None if is_whole || records >= replicas => {}
+            None => {
+                let ring = grown(position, files[position].ring.record_ring(*policy, records)?)?;
+                placement.objects.push(Policy::new(ring, Protection::Replicated));
+            }
+        }
     }
     Ok(placement)
 }

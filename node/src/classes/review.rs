@@ -1,5 +1,7 @@
 //! Refuses a change of classes that would not fit, or after which the store would survive less.
 
+pub mod raise;
+
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
@@ -117,12 +119,21 @@ impl Review {
 
     /// Refuses to go on without some node's response.
     pub fn check_nodes(&self) -> Result<()> {
+        self.require_nodes("device classes")
+    }
+
+    /// Like [`Review::check_nodes`], before records are raised.
+    pub fn check_upgraded(&self) -> Result<()> {
+        self.require_nodes("record rings")
+    }
+
+    fn require_nodes(&self, feature: &str) -> Result<()> {
         let started = self.map.iter().flat_map(|map| &map.members).filter(|member| member.has_started());
         let silent: Vec<&str> =
             started.map(|it| it.name.as_str()).filter(|name| !self.stocks.contains_key(*name)).collect();
         ensure!(
             silent.is_empty(),
-            "some nodes are down or do not support device classes. Upgrade and start them, or remove them: {}",
+            "some nodes are down or do not support {feature}. Upgrade and start them, or remove them: {}",
             silent.join(", ")
         );
         Ok(())
@@ -139,7 +150,7 @@ impl Review {
                 let old = self.tolerances(&self.placement, domain, harm);
                 let new = self.tolerances(after, domain, harm);
                 let unit = format!("{domain:?}").to_lowercase();
-                for ((policy, old), new) in after.objects.iter().zip(old).zip(new) {
+                for (((_, policy), old), new) in after.policies().zip(old).zip(new) {
                     ensure!(
                         new >= old,
                         "policy {} survives the loss of {} without {words}, and would then survive {new}. Spread each \
@@ -167,7 +178,7 @@ impl Review {
             ];
             needed.iter().map(|tree| trees[tree]).min().unwrap_or(0)
         };
-        (0..placement.objects.len() as u16).map(PolicyIndex).map(of_policy).collect()
+        placement.policies().map(|(index, _)| of_policy(index)).collect()
     }
 
     fn tolerance(&self, wanted: &Wanted, domain: Domain, harm: Harm) -> usize {
@@ -224,7 +235,7 @@ impl Review {
         for (old, new) in wanted(&self.placement).iter().zip(wanted(after)) {
             let bytes = self.partition_bytes(old);
             for partition in new.ring.all_partitions() {
-                let mut before = old.ring.primaries(partition);
+                let mut before = old.ring.primaries(partition).take(old.replicas);
                 for device in new.ring.primaries(partition).take(new.replicas) {
                     if before.next().is_none_or(|it| it.id != device.id) {
                         let sum = incoming.entry((device.node.clone(), device.name.clone())).or_default();
@@ -246,7 +257,11 @@ impl Review {
                 node.name
             );
         }
+        self.check_spare_bytes(incoming)
+    }
 
+    /// Like [`Review::check_space`], but also during a backfill.
+    pub fn check_spare_bytes(&self, incoming: &BTreeMap<(String, String), u64>) -> Result<()> {
         let mut by_file_system = BTreeMap::<_, u64>::new();
         for ((node, device), bytes) in incoming {
             let report = self.report(node).with_context(|| format!("node {node} is down. Start it"))?;

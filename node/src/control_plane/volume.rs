@@ -119,11 +119,11 @@ pub fn backend_policies(settings: &Settings) -> Result<BTreeMap<String, u16>> {
             volume.backends.get(backend).is_some_and(is_shared),
             "volume_storage_policy.{backend}: there is no [volume.backend.{backend}] with the object driver"
         );
-        let index = placement.objects.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
+        let index = placement.find_policy(name).map(|(index, _)| index.0);
         let index = index.with_context(|| {
             format!("volume_storage_policy.{backend}: there is no policy {name:?}. See `kodiak cluster policy list`")
         })?;
-        policies.insert(backend.clone(), index.try_into()?);
+        policies.insert(backend.clone(), index);
     }
     Ok(policies)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use kodiak_ring::{Partition, PolicyIndex, Ring};
+use kodiak_ring::{Partition, Ring};
 use kodiak_storage_api::{Holding, Placement, Protection, Tree};
 use serde::Serialize;
 
@@ -101,14 +101,15 @@ pub fn wanted(placement: &Placement) -> Vec<Wanted> {
         let replicas = ring.replicas();
         all.push(Wanted { name: name.into(), tree, ring, replicas, needed: majority(replicas) });
     }
-    for (index, policy) in placement.objects.iter().enumerate() {
-        let (index, ring) = (PolicyIndex(index as u16), policy.ring.clone());
-        let (blocks, records) = (ring.replicas(), policy.record_replicas());
+    for (index, policy) in placement.policies() {
+        let ring = policy.ring.clone();
+        let holder = placement.record_holder(policy);
+        let (blocks, records) = (ring.replicas(), holder.record_replicas());
         let name = |what: &str| format!("{} {what}", policy.name);
         all.push(Wanted {
             name: name("records"),
             tree: Tree::Objects(index),
-            ring: ring.clone(),
+            ring: holder.ring.clone(),
             replicas: records,
             needed: majority(records),
         });

@@ -6,6 +6,7 @@ use kodiak_storage_api::{Placement, Tolerance};
 use serde::Serialize;
 
 use super::Node;
+use super::empty_rings::empty_block_trees;
 use super::replicas::{Device, Inventory, Replicas, can_survey};
 
 /// Failures that the worst partition survives: so many disks, or so many nodes.
@@ -121,7 +122,8 @@ fn of_partitions(placement: &Placement, nodes: &[Node], counts: impl Fn(&Replica
         unknown_partitions: 0,
         can_survey: can_survey(nodes),
     };
-    Inventory::of(placement, nodes).partitions().filter(counts).for_each(|replicas| margins.add(&replicas));
+    let inventory = Inventory::of(placement, nodes).without(&empty_block_trees(placement, nodes));
+    inventory.partitions().filter(counts).for_each(|replicas| margins.add(&replicas));
     margins
 }
 

@@ -5,6 +5,7 @@ mod certificates;
 mod cloud;
 mod disks;
 pub mod dispersion;
+mod empty_rings;
 mod facts;
 mod finding;
 mod gather;
@@ -21,7 +22,7 @@ mod unlisted;
 use std::collections::HashMap;
 
 use kodiak_ring::Device;
-use kodiak_storage_api::Placement;
+use kodiak_storage_api::{Holding, Placement};
 
 use crate::layout::{self, PolicyLayout};
 use crate::local;
@@ -47,6 +48,11 @@ impl Node {
     /// `None` if it is down.
     pub(crate) fn report(&self) -> Option<&crate::report::Report> {
         self.status.as_ref().ok().map(|status| &status.report)
+    }
+
+    /// Empty if it is down.
+    pub(crate) fn holdings(&self) -> &[Holding] {
+        self.status.as_ref().map_or(&[], |status| &status.holdings)
     }
 
     /// See [`crate::report::Report::has_lost_records`].

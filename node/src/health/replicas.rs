@@ -157,6 +157,12 @@ impl<'a> Inventory<'a> {
         inventory
     }
 
+    /// The same without the partitions of these trees.
+    pub fn without(mut self, trees: &[Tree]) -> Inventory<'a> {
+        self.rings.retain(|wanted| !trees.contains(&wanted.tree));
+        self
+    }
+
     /// The survey that is needed, unless the reported digests already agree.
     pub fn survey_scope(&self) -> Option<Scope> {
         self.partitions().find(|replicas| replicas.holders.is_none())?;

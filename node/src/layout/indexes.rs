@@ -80,6 +80,7 @@ pub(super) fn disks_survived(
 
     let listings = [&placement.accounts, &placement.containers].map(|it| of_majority(it, it.replicas()));
     let records = placement.objects.first().into_iter().chain([policy]);
+    let records = records.map(|it| placement.record_holder(it));
     let records = records.map(|it| of_majority(&it.ring, it.record_replicas()));
     let blocks = of_ring(&policy.ring, policy.ring.replicas(), fragments);
     records.chain(listings).chain([blocks]).flatten().min()

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use bytesize::ByteSize;
-use kodiak_ring::Device;
+use kodiak_ring::{Device, PolicyIndex};
 use kodiak_storage_api::{Placement, Policy, Protection, Tolerance};
 use serde::Serialize;
 
@@ -29,6 +29,9 @@ use crate::object_plane::{member, placement};
 pub struct PolicyLayout {
     name: String,
     protection: String,
+    /// Only if the policy has a record ring.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    record_replicas: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     class: Option<String>,
     survives: Tolerance,
@@ -73,6 +76,9 @@ pub fn policies(
         PolicyLayout {
             name: policy.name.clone(),
             protection,
+            record_replicas: Some(placement.record_holder(policy))
+                .filter(|it| it.is_record_ring())
+                .map(Policy::record_replicas),
             class: policy.ring.classes().limit().map(str::to_owned),
             survives,
             is_limited_by_metadata: matches!(policy.protection, Protection::Erasure(code) if data_disks + code.data() < replicas),
@@ -82,7 +88,7 @@ pub fn policies(
             is_pair: replicas == 2 && placement.containers.replicas() > 1,
         }
     };
-    placement.objects.iter().map(describe).collect()
+    placement.policies().map(|(_, policy)| describe(policy)).collect()
 }
 
 /// See [`Policy::capacity`].
@@ -110,7 +116,8 @@ pub fn of_new_store(settings: &Settings) -> Result<String> {
 impl fmt::Display for PolicyLayout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let class = self.class.as_ref().map(|class| format!(" on {class}")).unwrap_or_default();
-        write!(f, "{} ({}{class}) ", self.name, self.protection)?;
+        let records = self.record_replicas.map(|it| format!(", records in {}", count(it, "replica")));
+        write!(f, "{} ({}{class}{}) ", self.name, self.protection, records.unwrap_or_default())?;
         if self.missing_devices > 0 {
             let devices = count(self.missing_devices, "more device");
             return write!(f, "needs {devices} before it stores objects over 16 KiB. Add nodes or devices.");
@@ -151,12 +158,14 @@ pub struct Shortfall {
     /// The arguments of the `kodiak cluster set-replicas` that fixes it.
     replicas: usize,
     policies: Vec<String>,
+    only_records: bool,
 }
 
 impl Shortfall {
     /// `internal` has the indexes of the policies with internal objects. Replicas that a cluster is still adding count.
     fn find(settings: &Settings, internal: &BTreeSet<usize>) -> Result<Option<Shortfall>> {
-        let Placement { accounts, containers, objects, .. } = placement::placement(settings)?;
+        let placement = placement::placement(settings)?;
+        let Placement { accounts, containers, objects, .. } = &placement;
         let (listings, replicas): (usize, Vec<usize>) = match &settings.cluster.folder {
             None => (
                 accounts.replicas().min(containers.replicas()),
@@ -168,8 +177,9 @@ impl Shortfall {
             }
         };
         let policies = || objects.iter().zip(replicas.iter().copied());
-        let strengths =
-            policies().map(|(it, replicas)| (it.protection.equivalent_replicas(replicas), replicas, it));
+        let strengths = policies()
+            .filter(|(it, _)| !it.is_record_ring())
+            .map(|(it, replicas)| (it.protection.equivalent_replicas(replicas), replicas, it));
         let Some((needed, own, strongest)) = strengths.max_by_key(|(needed, ..)| *needed) else {
             return Ok(None);
         };
@@ -177,14 +187,24 @@ impl Shortfall {
         let weak =
             weak.filter(|(it, replicas)| it.protection == Protection::Replicated && *replicas < needed);
         let weak: Vec<String> = weak.map(|(it, _)| it.name.clone()).collect();
+        let has_few_records = |(index, policy): &(PolicyIndex, &Policy)| {
+            let Protection::Erasure(code) = policy.protection else { return false };
+            let entry =
+                placement.record_ring(*index).and_then(|(entry, _)| replicas.get(usize::from(entry.0)));
+            internal.contains(&index.0.into()) && entry.map_or(code.record_replicas(), |it| *it) < needed
+        };
+        let coded: Vec<String> =
+            placement.policies().filter(has_few_records).map(|(_, it)| it.name.clone()).collect();
+        let only_records = weak.is_empty() && !coded.is_empty();
         // Naming the strongest policy with its own count raises only accounts and containers.
         let (replicas, policies) = match strongest.protection {
             _ if !weak.is_empty() => (needed, weak),
+            _ if only_records => (needed, coded),
             _ if listings >= needed => return Ok(None),
             Protection::Replicated => (own, vec![strongest.name.clone()]),
             Protection::Erasure(_) => (needed, vec![strongest.name.clone()]),
         };
-        Ok(Some(Shortfall { strongest: strongest.name.clone(), replicas, policies }))
+        Ok(Some(Shortfall { strongest: strongest.name.clone(), replicas, policies, only_records }))
     }
 
     /// The problem and its remedy, if the store has one. Only a running node knows all policies with internal objects.
@@ -193,10 +213,11 @@ impl Shortfall {
         let contents =
             has_several.then(|| local::ask::<Contents>(settings, &Request::Contents).ok()?).flatten();
         let internal = contents.map_or([0].into(), |contents| contents.internal_policies);
-        Ok(Shortfall::find(settings, &internal)?.map(|Shortfall { strongest, replicas, policies }| {
+        Ok(Shortfall::find(settings, &internal)?.map(|Shortfall { strongest, replicas, policies, only_records }| {
+            let records = if only_records { " --records" } else { "" };
             format!(
                 "Buckets, listings or internal data survive fewer failures than policy {strongest}. With the node \
-                 running, run: kodiak cluster set-replicas {replicas} --policy {} --data {}",
+                 running, run: kodiak cluster set-replicas {replicas}{records} --policy {} --data {}",
                 policies.join(" --policy "),
                 shell_word(folder)
             )

@@ -22,7 +22,7 @@ pub fn placement(settings: &Settings) -> Result<Placement> {
     let named = |path: &Option<PathBuf>, name: &str| {
         ring(path.as_ref().with_context(|| format!("cluster.{name} is missing in the configuration"))?)
     };
-    Ok(Placement {
+    let placement = Placement {
         key: key(settings)?,
         accounts: named(&cluster.account_ring, "account_ring")?,
         containers: named(&cluster.container_ring, "container_ring")?,
@@ -36,7 +36,9 @@ pub fn placement(settings: &Settings) -> Result<Placement> {
             })
             .collect::<Result<_>>()?,
         default_policy: PolicyIndex(settings.default_policy()?),
-    })
+    };
+    placement.check_record_rings().map_err(anyhow::Error::msg)?;
+    Ok(placement)
 }
 
 /// Reads the placement key.

@@ -10,7 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use kodiak_cluster::change::ClassChange;
 use kodiak_cluster::disk::Slot;
-use kodiak_ring::{Device, NewDevice, RingBuilder, Standing};
+use kodiak_ring::{Device, NewDevice, Ring, RingBuilder, Standing};
 
 use crate::classes::proposed;
 use crate::config::data;
@@ -55,6 +55,26 @@ impl RingFile {
             *self = next;
         }
         Ok(is_closer)
+    }
+
+    /// Takes one step towards `replicas`. Returns false if the ring has that many.
+    pub(crate) fn grow(&mut self, replicas: usize) -> Result<bool> {
+        let current = self.ring.replicas() as usize;
+        if current >= replicas {
+            return Ok(false);
+        }
+        let devices = self.ring.usable_devices().count();
+        ensure!(
+            replicas <= devices,
+            "{replicas} replicas need {replicas} devices{}, but {} has {devices}",
+            RingFile::class_words(&self.ring),
+            self.path.display()
+        );
+
+        // New replicas have no vote. Up to twice the count, the old ones are a read quorum without them.
+        self.ring.set_replicas(replicas.min(2 * current) as f64)?;
+        self.rebalance()?;
+        Ok(true)
     }
 
     /// Such as ` of class ssd`, for a message about the ring's devices.
@@ -133,22 +153,23 @@ pub fn with_device(settings: &Settings, new: &Slot) -> Result<Vec<RingFile>> {
 pub fn grown(settings: &Settings, replicas: usize, policies: &BTreeSet<usize>) -> Result<Vec<RingFile>> {
     let mut changed = Vec::new();
     for (position, mut file) in load(settings)?.into_iter().enumerate() {
-        let current = file.ring.replicas() as usize;
-        if current < replicas && position.checked_sub(2).is_none_or(|index| policies.contains(&index)) {
-            let devices = file.ring.usable_devices().count();
-            ensure!(
-                replicas <= devices,
-                "{replicas} replicas need {replicas} devices{}, but {} has {devices}",
-                RingFile::class_words(&file.ring),
-                file.path.display()
-            );
-            // New replicas have no vote. Up to twice the count, the old ones are a read quorum without them.
-            file.ring.set_replicas(replicas.min(2 * current) as f64)?;
-            file.rebalance()?;
+        if position.checked_sub(2).is_none_or(|index| policies.contains(&index)) && file.grow(replicas)? {
             changed.push(file);
         }
     }
     Ok(changed)
+}
+
+/// Refuses a ring that has too few devices for `replicas` of the records of `name`.
+pub(crate) fn require_devices(name: &str, ring: &Ring, replicas: usize) -> Result<()> {
+    let devices = ring.devices().filter(|device| device.weight > 0.0).count();
+    let class = ring.classes().limit().map(|class| format!(" of class {class}")).unwrap_or_default();
+    ensure!(
+        replicas <= devices,
+        "{replicas} replicas of the records of {name} need {replicas} devices{class}, but the store has {devices}. \
+         Add devices first"
+    );
+    Ok(())
 }
 
 /// The rings that have the device, rebalanced without it.

@@ -114,7 +114,7 @@ fn list(arguments: List) -> Result<()> {
         json!({ "node": node, "name": name, "class": class, "proposed": review.proposed_class(node, name) })
     });
     let policies =
-        placement.objects.iter().map(|it| json!({ "name": it.name, "class": it.ring.classes().limit() }));
+        placement.policies().map(|(_, it)| json!({ "name": it.name, "class": it.ring.classes().limit() }));
     let listing = json!({
         "devices": Vec::from_iter(devices),
         "metadata": placement.containers.classes().limit(),
@@ -136,7 +136,7 @@ fn show(review: &Review, placement: &Placement) {
         line(format!("Device {node}/{name}"), &class);
     }
     line("Metadata".to_owned(), placement.containers.classes().limit().unwrap_or(ANY_CLASS));
-    for policy in &placement.objects {
+    for (_, policy) in placement.policies() {
         line(format!("Policy {}", policy.name), policy.ring.classes().limit().unwrap_or(ANY_CLASS));
     }
 }
@@ -169,7 +169,7 @@ fn assignment(review: &Review, arguments: &Set) -> Result<ClassChange> {
         change.rings.extend(METADATA_RINGS.map(|position| (position, limit(class))));
     }
     for (name, class) in &arguments.policy {
-        let index = placement.objects.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
+        let index = placement.find_policy(name).map(|(index, _)| usize::from(index.0));
         let index = index.with_context(|| {
             format!("there is no policy {name:?}; `kodiak cluster policy list` lists them")
         })?;

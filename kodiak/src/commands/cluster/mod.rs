@@ -9,8 +9,10 @@ mod join;
 mod machine;
 mod policy;
 mod power;
+mod prepare_move;
 mod protect;
 mod rebalance;
+mod records;
 mod replicas;
 mod standalone;
 mod start;
@@ -23,6 +25,7 @@ use clap::Subcommand;
 
 pub use join::mark_rejected_join;
 use machine::MachineArguments;
+pub use prepare_move::{MoveNeeds, prepare_move};
 
 /// Folder of a member in its data folder.
 const FOLDER: &str = "cluster";

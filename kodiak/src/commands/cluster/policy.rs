@@ -23,6 +23,7 @@ const ADD: &str = "Examples:
   kodiak cluster policy add cold --erasure 4+2 --data /srv/kodiak      needs six devices
   kodiak cluster policy add gold --replicas 3 --default --data /srv/kodiak
 Accounts, containers and the policies with internal data get as many replicas as match the new policy: five for 4+2.
+Of an erasure-coded policy with internal data, only the records and small objects get them.
 If the command is interrupted before `policy list` shows the policy, run it again.
 A container's policy is set at creation, by X-Storage-Policy or the S3 storage class. `kodiak bucket move` changes it.";
 const SET: &str = "Examples:
@@ -143,7 +144,7 @@ fn list(arguments: List) -> Result<()> {
             default: settings.default_policy()?,
         }
     };
-    let indexes = 0..listing.policies.len();
+    let indexes = (0..listing.policies.len()).filter(|index| listing.policies[*index].records_of().is_none());
     if arguments.json {
         let policies: Vec<Value> =
             indexes.map(|index| describe_json(&listing, index)).collect::<Result<_>>()?;
@@ -166,6 +167,10 @@ struct Listing {
 impl Listing {
     fn of(map: &ClusterMap) -> Listing {
         Listing { epoch: map.epoch.0, policies: map.policies.clone(), default: map.default_policy }
+    }
+
+    fn record_ring(&self, index: usize) -> Option<&Policy> {
+        self.policies.iter().find(|entry| entry.records_of() == Some(index))
     }
 }
 
@@ -195,7 +200,14 @@ fn describe(map: &Listing, index: usize) -> Result<String> {
     };
     let mode = if policy.mode == Mode::Available { ", available" } else { "" };
     let class = policy.ring.ring()?.classes().limit().map(|class| format!(" on {class}")).unwrap_or_default();
-    Ok(format!("{index:2} {:16} {kept}{class}{mode}{mark}", policy.name))
+    let records = match map.record_ring(index) {
+        Some(entry) if replicas(entry)? < usize::from(entry.replicas) => {
+            format!(", records growing from {} to {} replicas", replicas(entry)?, entry.replicas)
+        }
+        Some(entry) => format!(", records in {} replicas", replicas(entry)?),
+        None => String::new(),
+    };
+    Ok(format!("{index:2} {:16} {kept}{class}{records}{mode}{mark}", policy.name))
 }
 
 fn describe_json(map: &Listing, index: usize) -> Result<Value> {
@@ -205,9 +217,14 @@ fn describe_json(map: &Listing, index: usize) -> Result<Value> {
         Protection::Replicated => None,
         Protection::Erasure(code) => Some(code.to_string()),
     };
+    let record_replicas = match (map.record_ring(index), policy.protection) {
+        (Some(entry), _) => replicas(entry)?,
+        (None, Protection::Replicated) => replicas(policy)?,
+        (None, Protection::Erasure(code)) => code.record_replicas().min(replicas(policy)?),
+    };
     Ok(json!({
         "index": index, "name": policy.name, "default": default, "deprecated": deprecated, "erasure": erasure,
-        "replicas": replicas(policy)?, "wanted_replicas": policy.replicas,
+        "replicas": replicas(policy)?, "wanted_replicas": policy.replicas, "record_replicas": record_replicas,
         "mode": policy.mode, "class": policy.ring.ring()?.classes().limit(),
     }))
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
-use kodiak_cluster::change::{self, ReplicaCount};
+use kodiak_cluster::change::{self, RecordCount, ReplicaCount};
 use kodiak_cluster::{Change, NewPolicy};
 use kodiak_node::classes::{self, review::Review};
 use kodiak_node::config::data;
@@ -16,9 +16,9 @@ use kodiak_node::object_plane::devices::DeviceChange;
 use kodiak_node::object_plane::placement;
 use kodiak_node::operator::Operator;
 use kodiak_node::output::{complain, say};
-use kodiak_storage_api::{Placement, Policy, PolicyIndex, Protection};
+use kodiak_storage_api::{Placement, Policy, Protection};
 
-use super::{policy, replicas, seconds};
+use super::{policy, records, replicas, seconds};
 use crate::commands::device::change_running;
 use crate::commands::node::watch_hint;
 
@@ -51,6 +51,7 @@ pub fn add_policy(folder: &Path, mut new: NewPolicy, class: Option<&str>, force:
     let (raised, fixed): (Vec<&Policy>, Vec<&Policy>) =
         weaker.partition(|it| it.protection == Protection::Replicated);
     check_raise(folder, needed, force, |policy| raised.iter().any(|it| it.name == policy.name))?;
+    let coded = plan_records(folder, &before, &fixed, needed, force)?;
     for Policy { name: weaker, .. } in &raised {
         say!(
             "{weaker} holds internal data, so with {name} it needs {needed} replicas, like accounts and containers."
@@ -71,12 +72,67 @@ pub fn add_policy(folder: &Path, mut new: NewPolicy, class: Option<&str>, force:
                 .with_context(|| format!("added {name}, but could not raise {}", policy.name))?;
         }
     }
+    raise_records(folder, &name, coded)?;
     for Policy { name: weaker, .. } in fixed {
         complain(format_args!(
-            "Warning: internal data stays in {weaker}, whose erasure code survives less than {name}."
+            "Warning: large internal objects, such as images and volumes, stay in {weaker}, whose erasure code \
+             survives less than {name}."
         ));
     }
     report(folder)
+}
+
+/// What happens to the records of the erasure-coded policies that hold internal data.
+enum CodedRecords {
+    Sufficient,
+    Raised(RecordCount),
+    /// The policy is added all the same, and `kodiak status` reports the shortfall.
+    Blocked(anyhow::Error),
+}
+
+/// Fails only if the further replicas may not fit.
+fn plan_records(
+    folder: &Path,
+    placement: &Placement,
+    coded: &[&Policy],
+    replicas: usize,
+    force: bool,
+) -> Result<CodedRecords> {
+    let weaker = coded.iter().filter(|policy| placement.record_holder(policy).record_replicas() < replicas);
+    let count = RecordCount::new(replicas.try_into()?, weaker.map(|policy| policy.name.clone()).collect());
+    if count.policies.is_empty() {
+        return Ok(CodedRecords::Sufficient);
+    }
+
+    let review = Review::gather(folder)?;
+    match records::plan(&review, &count) {
+        Err(obstacle) => return Ok(CodedRecords::Blocked(obstacle)),
+        Ok(raise) if !force => records::check_space(&review, &raise)?,
+        Ok(_) => {}
+    }
+    Ok(CodedRecords::Raised(count))
+}
+
+fn raise_records(folder: &Path, added: &str, coded: CodedRecords) -> Result<()> {
+    match coded {
+        CodedRecords::Sufficient => {}
+        CodedRecords::Blocked(obstacle) => complain(format_args!(
+            "Warning: the records of internal data keep too few replicas for {added}: {obstacle:#}. `kodiak status` \
+             prints the command that raises them."
+        )),
+        CodedRecords::Raised(count) => {
+            for name in &count.policies {
+                say!(
+                    "{name} holds internal data, so with {added} its records need {} replicas.",
+                    count.replicas
+                );
+            }
+            records::raise(folder, count).with_context(|| {
+                format!("added {added}, but could not raise the records. See `kodiak status`")
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to raise the selected policies to `replicas` if that would hide a loss, or, without `force`, may not fit.
@@ -89,16 +145,13 @@ pub fn check_raise(
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let (placement, nodes) = health::gather(folder, &settings)?;
     let raised = placement
-        .objects
-        .iter()
+        .policies()
+        .map(|(_, policy)| policy)
         .filter(|it| it.protection == Protection::Replicated && it.ring.replicas() < replicas);
     let Some(policy) = raised.filter(|it| is_selected(it)).min_by_key(|it| it.ring.replicas()) else {
         return Ok(());
     };
-    ensure!(
-        !nodes.iter().any(health::Node::has_lost_records),
-        "a device has lost log records, and new replicas would hide that. Follow `kodiak status` first"
-    );
+    records::check_losses(&nodes)?;
     let storing = BTreeSet::from_iter(policy.ring.devices().map(|device| &device.node)).len();
     // Nodes that have joined but not started take the new replicas.
     let is_growing =
@@ -118,9 +171,9 @@ pub fn check_raise(
 fn check_class_space(folder: &Path, replicas: usize, is_selected: impl Fn(&Policy) -> bool) -> Result<()> {
     let review = Review::gather(folder)?;
     let mut incoming = BTreeMap::new();
-    for (policy, index) in review.placement.objects.iter().zip(0..) {
+    for (index, policy) in review.placement.policies() {
         if policy.protection == Protection::Replicated && is_selected(policy) {
-            for (device, bytes) in review.incoming_replicas(PolicyIndex(index), replicas) {
+            for (device, bytes) in review.incoming_replicas(index, replicas) {
                 *incoming.entry(device).or_default() += bytes;
             }
         }

@@ -4,21 +4,23 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use kodiak_cluster::change::ReplicaCount;
+use kodiak_cluster::change::{RecordCount, ReplicaCount};
 use kodiak_cluster::message::CallError;
 use kodiak_cluster::{ClusterMap, Home, Peer, Response, TlsPeers};
+use kodiak_node::classes::review::Review;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::object_plane::devices::DeviceChange;
 use kodiak_node::operator::{self, Operator};
 use kodiak_node::output::say;
 
-use super::protect;
+use super::{protect, records};
 use crate::commands::device::change_running;
 
 pub const EXAMPLES: &str = "Examples:
   kodiak cluster set-replicas 3 --data /srv/kodiak
   kodiak cluster set-replicas 3 --policy Policy-0
+  kodiak cluster set-replicas 5 --records --policy Policy-0
 Safe to run under load. To grow from one replica, join the new nodes, run this command, then start the nodes.
 They receive the new replicas, and the existing ones stay in place. The replica count cannot be reduced.";
 
@@ -32,6 +34,10 @@ pub struct SetReplicas {
     /// policies.
     #[arg(long, value_name = "NAME")]
     policy: Vec<String>,
+    /// Raise only the records and small objects of these policies, which may be erasure-coded. Version 0.3.0 cannot
+    /// read the rings afterwards.
+    #[arg(long, requires = "policy")]
+    records: bool,
     /// Raise the count even if the further replicas may not fit.
     #[arg(long)]
     force: bool,
@@ -43,7 +49,10 @@ pub struct SetReplicas {
 /// Records the count in the map. The cluster then grows the rings by itself.
 pub fn run(arguments: SetReplicas) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
-    let SetReplicas { replicas, policy: policies, force, .. } = arguments;
+    let SetReplicas { replicas, policy: policies, records, force, .. } = arguments;
+    if records {
+        return set_records(&folder, RecordCount::new(replicas, policies), force);
+    }
     // The first policy follows the strongest one.
     let first =
         kodiak_node::object_plane::placement::placement(&Settings::load(&folder.join(data::CONFIG))?)?
@@ -56,6 +65,16 @@ pub fn run(arguments: SetReplicas) -> Result<()> {
     })?;
     set(&folder, ReplicaCount { replicas, policies })?;
     protect::report(&folder)
+}
+
+fn set_records(folder: &Path, count: RecordCount, force: bool) -> Result<()> {
+    let review = Review::gather(folder)?;
+    let raise = records::plan(&review, &count)?;
+    if !force {
+        records::check_space(&review, &raise)?;
+    }
+    records::raise(folder, count)?;
+    protect::report(folder)
 }
 
 /// On a standalone node, this returns when the replicas have been backfilled.

@@ -42,10 +42,9 @@ impl Class {
             devices: Count { up: 0, total: members.len() },
             metadata: uses(&placement.containers),
             policies: placement
-                .objects
-                .iter()
-                .filter(|it| uses(&it.ring))
-                .map(|it| it.name.clone())
+                .policies()
+                .filter(|(_, it)| uses(&it.ring))
+                .map(|(_, it)| it.name.clone())
                 .collect(),
             may_fail: margin::of_class(placement, nodes, name),
             space: None,

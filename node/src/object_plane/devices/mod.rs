@@ -6,6 +6,7 @@ mod classes;
 pub mod configuration;
 mod policies;
 pub mod probe;
+mod records;
 mod removal;
 mod returning;
 
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use kodiak_cluster::change::{ClassChange, ReplicaCount};
+use kodiak_cluster::change::{ClassChange, RecordCount, ReplicaCount};
 use kodiak_cluster::disk::Slot;
 use kodiak_cluster::{MemberDevice, NewPolicy};
 use kodiak_proxy::store::{Placement, Store};
@@ -59,6 +60,7 @@ pub enum DeviceChange {
     AddPolicy(NewPolicy),
     SetReplicas(ReplicaCount),
     SetClasses(ClassChange),
+    RaiseRecords(RecordCount),
 }
 
 /// What reports need to know of the devices, without touching a disk.
@@ -218,6 +220,7 @@ impl Devices<'_> {
             DeviceChange::Accept(name) => self.accept(name).await.map(|()| 0),
             DeviceChange::AddPolicy(new) => self.add_policy(current, folder, new).await,
             DeviceChange::SetClasses(change) => self.set_classes(current, change).await,
+            DeviceChange::RaiseRecords(count) => self.raise_records(current, folder, count).await,
             DeviceChange::SetReplicas(count) => self.set_replicas(current, count).await,
         }
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use kodiak_cluster::NewPolicy;
 use kodiak_cluster::change::ReplicaCount;
-use kodiak_ring::RingBuilder;
+use kodiak_ring::{PolicyIndex, RingBuilder};
 use kodiak_storage_api::{Placement, Policy, Protection, check_policy_name};
 use toml_edit::{Item, value};
 
@@ -48,7 +48,7 @@ impl Devices<'_> {
     }
 
     /// Takes the account ring, the container ring and the replicated `policies` one step towards `replicas`.
-    async fn grow(
+    pub(super) async fn grow(
         &self,
         current: &mut Current,
         replicas: usize,
@@ -62,6 +62,11 @@ impl Devices<'_> {
             anyhow::bail!(super::stalled_error(name));
         }
         policies.retain(|index| current.placement.objects[*index].protection == Protection::Replicated);
+        // A policy's records never have fewer replicas than its blocks.
+        let record_ring = |index: &usize| current.placement.record_ring(PolicyIndex(*index as u16));
+        let record_rings =
+            Vec::from_iter(policies.iter().filter_map(record_ring).map(|(it, _)| usize::from(it.0)));
+        policies.extend(record_rings);
         let has_grown = self
             .change_rings(current, move |settings| ring_files::grown(settings, replicas, &policies))
             .await?;
@@ -72,14 +77,14 @@ impl Devices<'_> {
 fn selected(placement: &Placement, count: &ReplicaCount) -> Result<BTreeSet<usize>> {
     let (policies, replicas) = (&placement.objects, usize::from(count.replicas));
     if count.policies.is_empty() {
-        let replicated =
-            policies.iter().filter(|it| it.protection == Protection::Replicated).map(|it| it.ring.replicas());
+        let replicated = placement.policies().filter(|(_, it)| it.protection == Protection::Replicated);
+        let replicated = replicated.map(|(_, it)| it.ring.replicas());
         let fewest = replicated.fold(placement.containers.replicas(), usize::min);
         ensure!(fewest <= replicas, "the store has {fewest} replicas, and cannot be reduced to {replicas}");
-        return Ok((0..policies.len()).collect());
+        return Ok(placement.policies().map(|(index, _)| index.0.into()).collect());
     }
     let find = |name: &String| {
-        let index = policies.iter().position(|policy| policy.name.eq_ignore_ascii_case(name));
+        let index = placement.find_policy(name).map(|(index, _)| usize::from(index.0));
         let index = index.with_context(|| {
             format!("there is no policy {name:?}; `kodiak cluster policy list` lists them")
         })?;
@@ -107,9 +112,7 @@ fn new_ring(folder: &Path, settings: &Settings, new: &NewPolicy, class: Option<&
         !names.iter().any(|it| it.eq_ignore_ascii_case(name)),
         "a policy named {name} already exists: choose another name"
     );
-    ensure!(names.len() < MAX_POLICIES, "the limit of {MAX_POLICIES} policies has been reached");
-    let is_unchanged = Settings::load(&folder.join(data::CONFIG))?.proxy.swift.policies == *names;
-    ensure!(is_unchanged, "the policies in kodiak.toml have changed. Restart the node to apply them first");
+    check_list(folder, settings)?;
     let replicas =
         if let Protection::Erasure(code) = new.protection { code.fragments() } else { new.replicas.into() };
     ensure!(
@@ -135,13 +138,31 @@ fn new_ring(folder: &Path, settings: &Settings, new: &NewPolicy, class: Option<&
     );
     ring.rebalance(0)?;
     Policy { mode: new.mode, ..Policy::new(ring.ring()?, new.protection) }.check()?;
-    let mut paths =
-        (names.len()..usize::MAX).map(|number| folder.join(format!("rings/object-{number}.ring")));
-    Ok(RingFile { path: paths.find(|path| !path.exists()).context("no ring file name is free")?, ring })
+    Ok(RingFile { path: free_ring_path(folder, settings)?, ring })
+}
+
+/// Checks that the list of policies can take another entry.
+pub(super) fn check_list(folder: &Path, settings: &Settings) -> Result<()> {
+    let names = &settings.proxy.swift.policies;
+    ensure!(names.len() < MAX_POLICIES, "the limit of {MAX_POLICIES} policies has been reached");
+    let is_unchanged = Settings::load(&folder.join(data::CONFIG))?.proxy.swift.policies == *names;
+    ensure!(is_unchanged, "the policies in kodiak.toml have changed. Restart the node to apply them first");
+    Ok(())
+}
+
+pub(super) fn free_ring_path(folder: &Path, settings: &Settings) -> Result<PathBuf> {
+    let numbers = settings.proxy.swift.policies.len()..usize::MAX;
+    let mut paths = numbers.map(|number| folder.join(format!("rings/object-{number}.ring")));
+    paths.find(|path| !path.exists()).context("no ring file name is free")
 }
 
 /// Saves the ring, and then adds the policy to `kodiak.toml`. Returns `running` with the policy.
-fn configure(folder: &Path, running: &Settings, new: &NewPolicy, file: &RingFile) -> Result<Settings> {
+pub(super) fn configure(
+    folder: &Path,
+    running: &Settings,
+    new: &NewPolicy,
+    file: &RingFile,
+) -> Result<Settings> {
     let extend = |mut settings: Settings, ring: &Path| {
         let (cluster, index) = (&mut settings.cluster, settings.proxy.swift.policies.len());
         cluster.protection.resize(index, Default::default());

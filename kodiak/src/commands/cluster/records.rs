@@ -1,0 +1,61 @@
+//! Raises the replicas of policies' records, without those of their blocks.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use kodiak_cluster::change::RecordCount;
+use kodiak_node::classes::review::Review;
+use kodiak_node::classes::review::raise::Raise;
+use kodiak_node::config::data;
+use kodiak_node::config::settings::Settings;
+use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::operator::Operator;
+use kodiak_node::{health, local};
+use kodiak_storage_api::{Placement, Policy, PolicyIndex};
+
+use crate::commands::device::change_running;
+
+pub(super) fn find<'p>(placement: &'p Placement, name: &str) -> Result<(PolicyIndex, &'p Policy)> {
+    placement
+        .find_policy(name)
+        .with_context(|| format!("there is no policy {name:?}; `kodiak cluster policy list` lists them"))
+}
+
+/// Refuses to copy an only replica that has lost something.
+pub(super) fn check_losses(nodes: &[health::Node]) -> Result<()> {
+    ensure!(
+        !nodes.iter().any(health::Node::has_lost_records),
+        "a device has lost log records, and new replicas would hide that. Follow `kodiak status` first"
+    );
+    Ok(())
+}
+
+/// The raise of `count`, if every node is upgraded and up, and the rings have the devices for it.
+pub(super) fn plan(review: &Review, count: &RecordCount) -> Result<Raise> {
+    let policies = count.policies.iter().map(|name| Ok(find(&review.placement, name)?.0));
+    let records = policies.collect::<Result<Vec<_>>>()?;
+
+    review.check_upgraded()?;
+    review.check_devices_work()?;
+    check_losses(&review.nodes)?;
+    review.check_record_devices(&records, count.replicas.into())?;
+    Ok(Raise { replicas: count.replicas, whole: Vec::new(), records })
+}
+
+/// Refuses a raise whose further replicas may not fit.
+pub(super) fn check_space(review: &Review, raise: &Raise) -> Result<()> {
+    let after = review.forecast_raise(raise)?;
+    review.check_spare_bytes(&review.incoming_with_backfills(&after)).with_context(|| {
+        format!("cannot raise the records to {} replicas (--force skips this check)", raise.replicas)
+    })
+}
+
+/// On a standalone node, this returns when the replicas have been backfilled.
+pub(super) fn raise(folder: &Path, count: RecordCount) -> Result<()> {
+    let settings = Settings::load(&folder.join(data::CONFIG))?;
+    if settings.cluster.folder.is_some() {
+        return Operator::open(folder)?.raise_records(&count);
+    }
+    ensure!(change_running(folder, &settings, DeviceChange::RaiseRecords(count))?, local::NOT_RUNNING);
+    Ok(())
+}
