@@ -200,3 +200,58 @@ def test_may_fail_leaves_out_an_old_policy_only_while_it_is_known_to_have_no_blo
     node.up().swift()("PUT", "/old/large", data=random.Random(1).randbytes(100_000))
     node.cli("cluster", "watch")
     assert may_fail() == 1
+
+
+@pytest.mark.parametrize(
+    ("nodes", "protection"),
+    [
+        (1, "--erasure=2+1"),
+        pytest.param(1, "--replicas=1", marks=pytest.mark.long),
+        pytest.param(3, "--replicas=3", marks=pytest.mark.long),
+    ],
+)
+def test_a_move_raises_only_the_records_of_its_bucket_first(
+    new_node: Callable[..., Node], new_cluster: Callable[..., Cluster], nodes: int, protection: str
+) -> None:
+    members = list(new_cluster(3, devices=2)) if nodes == 3 else [new_node().up("--devices", 6, *STORE_ONLY)]
+    node = members[0]
+    node.cli("cluster", "policy", "add", "old", protection)
+    node.cli(*ADD_COLD)
+    node.cli("cluster", "watch")
+    objects = fill(node, "moving", "old", count=12)
+    before = node.cli("cluster", "policy", "list").stdout
+
+    def move(*options: str) -> str:
+        done = node.cli("bucket", "move", "moving", "--to=cold", *options)
+        return done.stdout + done.stderr
+
+    printed = move("--dry-run")
+    assert f"small objects of old go from {record_replicas(node)['old']} to 5 replicas" in printed
+    assert "After the move it survives the loss of any 2 disks" in printed
+    assert node.cli("cluster", "policy", "list").stdout == before
+
+    move()
+    after = node.cli("cluster", "policy", "list").stdout
+    assert after != before and after.replace(", records in 5 replicas", "") == before
+    assert "go from" not in move()
+    assert node.cli("cluster", "policy", "list").stdout == after
+
+    node.cli("cluster", "watch")
+    for member, device in (members[0], "d1"), (members[-1], "d2"):
+        member.kill()
+        shutil.rmtree(member.folder / device)
+        member.up()
+    wait_until("every node is up", lambda: summary(node)["nodes"]["up"] == nodes)
+    assert_stored(node, objects)
+
+
+def test_a_move_is_refused_if_the_class_of_the_records_has_too_few_devices(new_node: Callable[..., Node]) -> None:
+    node = new_node().up("--devices", 8, *STORE_ONLY)
+    node.cli("cluster", "class", "set", "--device", *(f"d{it}={'ssd' if it <= 3 else 'hdd'}" for it in range(1, 9)))
+    node.cli("cluster", "policy", "add", "old", "--erasure=2+1", "--class=ssd")
+    node.cli(*ADD_COLD)
+    fill(node, "moving", "old", count=4)
+
+    error = refusal(node, "bucket", "move", "moving", "--to=cold", "--force")
+    assert "5 replicas of the records of old need 5 devices of class ssd, but the store has 3" in error
+    assert node.swift()("HEAD", "/moving").headers["X-Storage-Policy"] == "old"

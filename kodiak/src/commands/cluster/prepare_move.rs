@@ -9,7 +9,7 @@ use kodiak_node::classes::review::Review;
 use kodiak_node::classes::review::raise::{Raise, moved_bytes};
 use kodiak_node::layout::count;
 use kodiak_node::local::{self, Contents, Request};
-use kodiak_node::output::say;
+use kodiak_node::output::complain;
 use kodiak_node::progress::Progress;
 use kodiak_storage_api::{Placement, Policy, PolicyIndex, Protection, Tolerance};
 
@@ -44,6 +44,8 @@ struct Move {
 
 /// Checks the move, says what it changes, and unless it is a dry run raises the replicas that it needs. Returns once
 /// they are backfilled. It can be repeated after an interruption.
+///
+/// It writes only to standard error, because the caller's standard output may be JSON.
 pub fn prepare_move(folder: &Path, needs: &MoveNeeds) -> Result<()> {
     let review = Review::gather(folder)?;
     review.check_upgraded()?;
@@ -169,20 +171,25 @@ impl Move {
     fn describe(&self, before: &Placement, after: &Placement) {
         let listings = listing_replicas(before);
         if listings < listing_replicas(after) {
-            say!("Accounts and containers go from {listings} to {} replicas.", listing_replicas(after));
+            complain(format_args!(
+                "Accounts and containers go from {listings} to {} replicas.",
+                listing_replicas(after)
+            ));
         }
         for ((_, old), (_, new)) in before.policies().zip(after.policies()) {
             let name = &old.name;
             let records = before.record_holder(old).record_replicas();
             let raised = after.record_holder(new).record_replicas();
             if old.protection == Protection::Replicated && old.ring.replicas() < new.ring.replicas() {
-                say!(
+                complain(format_args!(
                     "{name} goes from {} to {} replicas, with all its objects.",
                     old.ring.replicas(),
                     new.ring.replicas()
-                );
+                ));
             } else if records < raised {
-                say!("The records and small objects of {name} go from {records} to {raised} replicas.");
+                complain(format_args!(
+                    "The records and small objects of {name} go from {records} to {raised} replicas."
+                ));
             }
         }
 
@@ -192,18 +199,18 @@ impl Move {
             now.disks = now.disks.min(other.disks);
             now.nodes = now.nodes.min(other.nodes);
         }
-        say!(
+        complain(format_args!(
             "The bucket now survives {}. After the move it survives {}.",
             failures(now),
             failures(self.survives(after, self.to))
-        );
+        ));
     }
 
     fn raise(&self, folder: &Path, placement: &Placement) -> Result<()> {
         if listing_replicas(placement) < self.raise.replicas.into() || !self.raise.records.is_empty() {
             records::raise(folder, self.raise.record_count(placement))?;
         }
-        self.raise.replica_count(placement).map_or(Ok(()), |count| replicas::set(folder, count))
+        self.raise.replica_count(placement).map_or(Ok(()), |count| replicas::request(folder, count))
     }
 
     /// Waits for the backfill, and for those of a cluster's moves that spread the replicas over its nodes.

@@ -77,6 +77,16 @@ fn set_records(folder: &Path, count: RecordCount, force: bool) -> Result<()> {
     protect::report(folder)
 }
 
+/// Like [`set`], but prints nothing to standard output.
+pub(super) fn request(folder: &Path, count: ReplicaCount) -> Result<()> {
+    if Settings::load(&folder.join(data::CONFIG))?.cluster.folder.is_none() {
+        return set(folder, count);
+    }
+    let mut operator = Operator::open(folder)?;
+    operator.refresh()?;
+    propose(folder, &operator, &count)
+}
+
 /// On a standalone node, this returns when the replicas have been backfilled.
 pub(super) fn set(folder: &Path, count: ReplicaCount) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
