@@ -261,7 +261,7 @@ def test_a_move_that_does_not_fit_is_refused_or_waits_for_space(new_node, disk):
 @long
 def test_a_grown_store_survives_two_disks_after_a_move_with_a_crash(new_node, disk):
     node = new_node()
-    disks = [Disk(node, f"d{number}", disk(f"d{number}", 300)) for number in range(1, 7)]
+    disks = [Disk(node, f"d{number}", disk(f"d{number}", 400)) for number in range(1, 7)]
     for each in disks:
         each.path.mkdir()
     node.up("--services", "none", *(f"--device={it.path}" for it in disks[:3]))
@@ -272,12 +272,16 @@ def test_a_grown_store_survives_two_disks_after_a_move_with_a_crash(new_node, di
         node.cli("cluster", "watch")
     node.cli("cluster", "policy", "add", "wide", "--erasure=4+2", "--default")
 
-    node.cli(*MOVE, "ledger", "--to=wide", "--rate=128KiB", "--detach")
-    wait_until("some objects have moved", lambda: report(node, "ledger")["moved_objects"] > 0)
+    # It sorts last, and takes over a minute at the first rate.
+    slow = {"Bucket": "ledger", "Key": "slow"}
+    node.s3().put_object(**slow, Body=random.Random(3).randbytes(64 << 20))
+    node.cli(*MOVE, "ledger", "--to=wide", "--rate=512KiB", "--detach")
+    wait_until("the small objects have moved", lambda: report(node, "ledger")["moved_objects"] == 10)
     [moving] = summary(node)["moves"]
     assert (moving["from"], moving["survives"]["disks"]) == (["Policy-0"], 1)
     assert "ledger (AUTH_kodiak) is moving to wide" in node.cli("status", check=False).stdout
 
+    node.s3().delete_object(**slow)
     node.kill()
     node.up()
     wait_until("the move has resumed and ended", lambda: report(node, "ledger")["finished"])

@@ -15,6 +15,7 @@ REFERENCE = {
     "commands.md",
     "compatibility.md",
     "configuration.md",
+    "health.md",
     "metrics.md",
     "permissions-identity.md",
     "permissions-images.md",

@@ -30,8 +30,8 @@ impl S3Front {
             let call = self.bucket_call(call, &name).await?;
             let Some(record) = &call.record else { continue };
             let mut settings = Map::new();
-            if self.class(data_policy(&record)) != STANDARD {
-                settings.insert("storage_class".into(), self.class(data_policy(&record)).into());
+            if self.class(data_policy(record)) != STANDARD {
+                settings.insert("storage_class".into(), self.class(data_policy(record)).into());
             }
             for (field, setting) in SETTINGS {
                 if setting == Setting::Acl && has_swift_grants(record) {

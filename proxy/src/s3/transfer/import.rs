@@ -52,7 +52,7 @@ impl Request {
 pub(super) struct Destination {
     pub(super) account: String,
     pub(super) name: String,
-    policy: PolicyIndex,
+    pub(super) policy: PolicyIndex,
     existing: Option<Arc<Directory>>,
 }
 

@@ -6,6 +6,8 @@ use crate::store::{PARTS, UPLOADS};
 
 /// Begins the account of an owner whose record is in another policy than the block. That policy's index follows.
 const OTHER_POLICY: &str = "\0policy-";
+/// Follows the index if the owner is a part.
+const OF_PART: &str = "-part";
 /// Replaces [`HEIR`] in such an owner. Release 0.3.0 would look for the heir in the block's policy, find nothing, and delete
 /// the block. It keeps a block whose owner it cannot parse.
 const OTHER_HEIR: &str = "\0>";
@@ -46,17 +48,26 @@ pub(in crate::store) fn stored_owner(
     if record == blocks {
         return owner.clone();
     }
-    let account = format!("{OTHER_POLICY}{}\0{}", record.0, owner.account());
-    ObjectPath::new(&account, owner.container(), &owner.object().replacen(HEIR, OTHER_HEIR, 1))
+    // The account keeps the form `NUL KIND NUL NAME`, by which devices share their time fairly.
+    let (account, object) = match owner.account().strip_prefix(PARTS) {
+        Some(name) => (
+            format!("{OTHER_POLICY}{}{OF_PART}\0{name}", record.0),
+            owner.object().replacen(HEIR, OTHER_HEIR, 1),
+        ),
+        None => (format!("{OTHER_POLICY}{}\0{}", record.0, owner.account()), owner.object().to_owned()),
+    };
+    ObjectPath::new(&account, owner.container(), &object)
 }
 
 /// The inverse of [`stored_owner`]: the owner, and the policy of its records.
 pub(super) fn read_owner(stored: ObjectPath, blocks: PolicyIndex) -> (ObjectPath, PolicyIndex) {
     let read = || {
-        let (index, account) = stored.account().strip_prefix(OTHER_POLICY)?.split_once('\0')?;
-        let heirs = usize::from(account.starts_with(PARTS));
-        let object = stored.object().replacen(OTHER_HEIR, HEIR, heirs);
-        Some((ObjectPath::new(account, stored.container(), &object), PolicyIndex(index.parse().ok()?)))
+        let (kind, name) = stored.account().strip_prefix(OTHER_POLICY)?.split_once('\0')?;
+        let (index, account, object) = match kind.strip_suffix(OF_PART) {
+            Some(index) => (index, format!("{PARTS}{name}"), stored.object().replacen(OTHER_HEIR, HEIR, 1)),
+            None => (kind, name.to_owned(), stored.object().to_owned()),
+        };
+        Some((ObjectPath::new(&account, stored.container(), &object), PolicyIndex(index.parse().ok()?)))
     };
     read().unwrap_or((stored, blocks))
 }

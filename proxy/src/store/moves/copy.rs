@@ -147,7 +147,7 @@ impl Store {
         let blocks = stream::iter(blocks_of(source.extents.to_vec()));
         let blocks = blocks.take_while(|_| ready(!has_failed.load(Ordering::Relaxed)));
         let copied = blocks.map(copy_block).buffer_unordered(BLOCKS_AT_ONCE);
-        copied.fold(Ok(()), |first: Result<(), StoreError>, next| ready(first.and(next))).boxed().await?;
+        copied.fold(Ok(()), |first: Result<(), StoreError>, next| ready(first.and(next))).await?;
         Ok(copy)
     }
 

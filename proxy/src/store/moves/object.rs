@@ -80,7 +80,12 @@ impl Relocation {
             copy.hand_over()?;
             *extents = copy.mask.extents(extents);
         }
-        let listed = if is_versioned_head(Some(stored)) { record.timestamp } else { stored.stamp.ballot };
+        // Not the ballot, which an earlier attempt may have raised.
+        let listed = if is_versioned_head(Some(stored)) {
+            record.timestamp
+        } else {
+            record.timestamp.max(stored.stamp.origin)
+        };
         self.location.write_moved(&mut record.listing, listed);
         let inline = stored.inline.clone().filter(|_| stored.version.is_inline()).into_iter().collect();
         Ok(Draft { at: Some(record.timestamp), version: Version::Live(record), inline })

@@ -1,7 +1,7 @@
 //! Runs the moves of the buckets that this node is responsible for.
 //!
-//! A move lists the bucket's versions in passes, and ends with a pass that finds nothing to move. A listing can miss a
-//! version that is being changed, so one pass is not enough. Two workers on one move only duplicate work.
+//! A move lists the bucket's versions in passes, and ends with a pass that finds nothing to move. The first pass goes by
+//! the listing entries alone, so it never ends a move. Two workers on one move only duplicate work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, PolicyIndex};
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -32,6 +32,8 @@ const REPORTED: u64 = 24 * 3600;
 const AT_ONCE: usize = 16;
 /// What a listing entry counts towards the rate limit.
 const ENTRY_BYTES: usize = 256;
+/// What the read of a record counts.
+const RECORD_BYTES: usize = 4096;
 /// Keeps a failed device from making the worker race through the bucket.
 const AFTER_FAILURE: Duration = Duration::from_millis(200);
 /// The pause after a pass with failures doubles from the first value up to the second.
@@ -159,8 +161,7 @@ struct Worker<'a> {
 struct Visit {
     position: Position,
     bytes: u64,
-    /// The policy that it had to leave, and the result.
-    attempt: Option<(PolicyIndex, Result<Outcome, StoreError>)>,
+    result: Result<Outcome, StoreError>,
 }
 
 impl Worker<'_> {
@@ -184,9 +185,16 @@ impl Worker<'_> {
 
     async fn visit(&self, version: VersionRow) -> Visit {
         let listed = Stored::of_row(&version.row);
-        let mut visit = Visit { position: Position::of(&version), bytes: listed.size, attempt: None };
-        let from = self.store.policy_to_leave(self.bucket, listed, self.state.to);
-        let Some(from) = from.filter(|_| !version.marker) else { return visit };
+        let mut visit =
+            Visit { position: Position::of(&version), bytes: listed.size, result: Ok(Outcome::Unneeded) };
+        let is_listed_elsewhere = self.store.policy_to_leave(self.bucket, listed, self.state.to).is_some();
+        // A failed move can leave a listing entry that no majority's record agrees with.
+        let is_verified = self.state.progress.pass.number > 0
+            && (listed.location.policy.is_some() || self.store.has_blocks(self.bucket, listed));
+        if version.marker || !is_listed_elsewhere && !is_verified {
+            return visit;
+        }
+        self.throttle.take(RECORD_BYTES, 0).await;
 
         let (account, container) = names(&self.bucket.name);
         let path = ObjectPath::new(account, container, &version.row.name);
@@ -197,7 +205,7 @@ impl Worker<'_> {
         if moved.is_err() {
             sleep(AFTER_FAILURE).await;
         }
-        visit.attempt = Some((from, moved));
+        visit.result = moved;
         visit
     }
 
@@ -205,22 +213,21 @@ impl Worker<'_> {
         let stored = Stored::of_record(record);
         // A client that keeps choosing a weaker class would never let the move end.
         let has_new_class = stored.location.class.is_some() && written_at(record) > self.state.begun;
-        let from = self.store.policy_to_leave(self.bucket, stored, self.state.to);
-        from.filter(|_| !has_new_class).map(|_| Target::Bucket(self.state.to))
+        let from =
+            self.store.policy_to_leave(self.bucket, stored, self.state.to).filter(|_| !has_new_class)?;
+        self.progress.lock().from.insert(from);
+        Some(Target::Bucket(self.state.to))
     }
 
-    fn count(&self, Visit { position, bytes, attempt }: Visit) {
+    fn count(&self, Visit { position, bytes, result }: Visit) {
         let mut progress = self.progress.lock();
-        if let Some((from, result)) = attempt.filter(|(_, result)| *result != Ok(Outcome::Unneeded)) {
-            progress.pass.found_work = true;
-            progress.from.insert(from);
-            match result {
-                Ok(Outcome::Moved) => progress.moved.add(Amount { objects: 1, bytes }),
-                Ok(_) => {}
-                Err(error) => {
-                    progress.pass.failures += 1;
-                    progress.error = Some(format!("cannot move {:?}: {error}", position.key));
-                }
+        progress.pass.found_work |= result != Ok(Outcome::Unneeded);
+        match result {
+            Ok(Outcome::Moved) => progress.moved.add(Amount { objects: 1, bytes }),
+            Ok(Outcome::Unneeded | Outcome::Overtaken) => {}
+            Err(error) => {
+                progress.pass.failures += 1;
+                progress.error = Some(format!("cannot move {:?}: {error}", position.key));
             }
         }
         progress.pass.checked_bytes += bytes;
@@ -258,7 +265,7 @@ impl Worker<'_> {
         let pass = self.progress.lock().pass.clone();
         let end = |stored| {
             let mut state = self.with_progress(stored)?;
-            state.is_finished = !pass.found_work && !state.has_late_write;
+            state.is_finished = pass.number > 0 && !pass.found_work && !state.has_late_write;
             state.has_late_write = false;
             state.progress.pass = Pass { number: pass.number + 1, ..Pass::default() };
             if pass.failures == 0 {

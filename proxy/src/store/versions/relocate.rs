@@ -34,6 +34,7 @@ impl Attempts<'_> {
 }
 
 impl Store {
+    /// Opens a version for a move, and corrects its link if an interrupted move has left that wrong.
     pub(in crate::store) async fn open_which(
         self: &Arc<Self>,
         path: &ObjectPath,
@@ -41,7 +42,15 @@ impl Store {
         which: WhichVersion,
     ) -> Result<OpenObject, StoreError> {
         let key = self.key_state(path, policy, true).await?;
-        self.open_found(key, which).await
+        let link = key.linked().zip(key.head.live().map(|link| DataLocation::of(&link.listing)));
+        let object = self.open_found(key, which).await?;
+
+        let actual = DataLocation::of(&object.record().listing);
+        if let Some((id, _)) = link.filter(|(id, linked)| object.version() == Some(*id) && *linked != actual)
+        {
+            self.relink(&mut self.transfer_attempts(path, policy).await?, id).await?;
+        }
+        Ok(object)
     }
 
     pub(in crate::store) async fn relocate_version(
@@ -62,17 +71,20 @@ impl Store {
         }
 
         let swapped = relocation.swap(self).await;
+        self.relink(&mut attempts, id).await.and(swapped)
+    }
+
+    /// Rewrites the head. If it links to the version, it gets the location of that version's record.
+    async fn relink(&self, attempts: &mut Attempts<'_>, id: VersionId) -> Result<(), StoreError> {
         loop {
             let key = attempts.read().await?;
-            let location = match key.linked() {
-                Some(linked) if linked == id => {
-                    Some(DataLocation::of(&self.version_record(&key, id).await?.listing))
-                }
-                _ => None,
-            };
+            let mut location = None;
+            if key.linked() == Some(id) {
+                location = Some(DataLocation::of(&self.version_record(&key, id).await?.listing));
+            }
             // Without a record of the key, only a new write can create a link.
             if key.stamp.is_none() || attempts.rewrite_head(&key, location).await? {
-                return swapped;
+                return Ok(());
             }
         }
     }

@@ -25,7 +25,7 @@ const fn post(target: &'static str, needs: &'static [&'static str], body: &'stat
 /// Stands for a role that no policy can grant.
 const OWNERSHIP: &str = "ownership";
 
-const JOBS: [Job; 9] = [
+const JOBS: [Job; 10] = [
     put(
         "/data?replication=",
         &["s3:PutReplicationConfiguration", "s3:GetObject", "s3:GetObjectVersion", "iam:PassRole"],
