@@ -310,8 +310,9 @@ bench-erasure: build ## Measure 4+2 on six devices beside MinIO, with a disk mis
 	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" --stores kodiak-disks,kodiak-degraded,minio-ec \
 		--loads put,first-get,get --sizes 4KiB,1MiB,64MiB $(ARGS)
 
-bench-mixed: build ## Measure the SSD class beside saturated, simulated spinning disks
+bench-mixed: build ## Measure the SSD class beside saturated, simulated spinning disks, and a bucket's move between such disks
 	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak-bench" micro mixed $(ARGS)
+	@$(ENV) "$$CARGO_TARGET_DIR/release/kodiak-bench" micro move $(MOVE_ARGS)
 
 bench-cores: build ## Compare the small-object rate on two cores with that on one
 	@$(ENV) bench/scale/cores.py "$$CARGO_TARGET_DIR/release" $(ARGS)

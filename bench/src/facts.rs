@@ -126,6 +126,13 @@ fn parse_ticks(stat: &str) -> Option<u64> {
     fields.get(11..15)?.iter().map(|field| field.parse::<u64>().ok()).sum()
 }
 
+/// Resident bytes of this process, without mapped files.
+pub fn own_anonymous_memory() -> anyhow::Result<u64> {
+    let text = fs::read_to_string("/proc/self/status")?;
+    let line = text.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("no RssAnon")?;
+    Ok(line.trim_end_matches("kB").trim().parse::<u64>()? << 10)
+}
+
 /// Bytes that this process has caused to be written to disks.
 pub fn bytes_written() -> anyhow::Result<u64> {
     let text = fs::read_to_string("/proc/self/io")?;

@@ -35,6 +35,8 @@ pub enum MicroCommand {
     Spinning(spinning::SpinningArgs),
     /// The SSD class beside saturated, simulated spinning disks
     Mixed(spinning::mixed::MixedArgs),
+    /// A bucket's move between two policies on simulated spinning disks
+    Move(spinning::moves::MoveArgs),
 }
 
 /// What all take.
@@ -67,6 +69,7 @@ pub fn main(command: MicroCommand) -> anyhow::Result<()> {
         MicroCommand::Erasure(args) => erasure::main(&args),
         MicroCommand::Spinning(args) => spinning::main(&args),
         MicroCommand::Mixed(args) => spinning::mixed::main(&args),
+        MicroCommand::Move(args) => spinning::moves::main(&args),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod disk;
 pub mod mixed;
+pub mod moves;
 
 use std::path::Path;
 use std::sync::Arc;
