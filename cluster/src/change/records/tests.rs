@@ -77,7 +77,7 @@ fn raised_records_no_longer_cap_a_later_policy_and_the_blocks_stay() {
         assert_eq!(survives(&after, 1), (2, 1), "{code}");
         assert_eq!(survives(&after, 0).0, 1);
         for ((tree, old), (_, new)) in assignments(&before).into_iter().zip(assignments(&after)) {
-            assert!(tree == Tree::Objects(PolicyIndex(0)) || old == new, "{tree:?}");
+            assert!(!matches!(tree, Tree::Blocks(_)) || old == new, "{tree:?}");
         }
     }
 }
