@@ -73,7 +73,27 @@ impl Extent {
     }
 }
 
+/// A write gets its ballot within this many seconds of its time.
+const WRITE_SECONDS: u64 = 2;
+
 impl ObjectRecord {
+    /// The listing field with the time to show, in hex, where that is not the time of the listing entry.
+    pub const LISTED_AT: &str = "-listed-at";
+
+    /// A listing entry's time is its ballot, which a failed write or move of the same name can raise long afterwards.
+    /// Returns the field that keeps the object from looking new then, unless the record states its own time.
+    fn earlier_time(&self, ballot: Timestamp) -> Option<(String, String)> {
+        let states_time =
+            |(name, _): &(String, String)| name == ObjectRecord::LISTED_AT || name == "-modified";
+        if ballot.seconds() <= self.timestamp.seconds() + WRITE_SECONDS
+            || self.listing.iter().any(states_time)
+        {
+            return None;
+        }
+        let hex = self.timestamp.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+        Some((ObjectRecord::LISTED_AT.into(), hex))
+    }
+
     /// The value of a stored header (lower-case name).
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str())
@@ -142,6 +162,7 @@ impl Version {
                 if let Layout::Version(id) = record.layout {
                     row.link(id);
                 }
+                row.extra.extend(record.earlier_time(ballot));
                 row
             }
             Version::Deleted(_) | Version::Moved(_) => Row::tombstone(name, ballot),
@@ -152,5 +173,30 @@ impl Version {
             row.lies_in(policy);
         }
         row
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_entry_keeps_the_time_of_a_write_whose_ballot_was_raised() {
+        let second = |second: u64| Timestamp::from_micros(second * 1_000_000, 0);
+        let version = Version::Live(ObjectRecord {
+            timestamp: second(100),
+            size: 0,
+            etag: String::new(),
+            content_type: String::new(),
+            headers: Vec::new(),
+            listing: Vec::new(),
+            expires_at: None,
+            layout: Layout::Inline,
+        });
+        let row = |ballot| version.row(&ObjectPath::new("a", "c", "o"), PolicyIndex(0), second(ballot));
+
+        assert_eq!(row(101).extra(ObjectRecord::LISTED_AT), None);
+        assert_eq!(row(200).extra(ObjectRecord::LISTED_AT), Some("0000005f5e10000000000000"));
+        assert_eq!(row(200).timestamp, second(200));
     }
 }

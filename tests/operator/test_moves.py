@@ -182,6 +182,26 @@ def test_rules_move_versions_by_age_and_tag(site):
     assert appearance(site) == before
 
 
+def test_a_declared_bucket_keeps_its_transitions_and_may_have_moved(site, root):
+    def apply(bucket):
+        (root / "store.json").write_text(json.dumps({"buckets": {"data": bucket}}))
+        done = site.node.cli("apply", root / "store.json")
+        return done.stdout + done.stderr
+
+    rules = {"Rules": [{"Status": "Enabled", "Filter": {}, "Transitions": [{"Days": 0, "StorageClass": "COLD"}]}]}
+    minimum = "TransitionDefaultMinimumObjectSize"
+    apply({"lifecycle": rules})
+    site.put("small", b"below the default minimum")
+    apply({"lifecycle": rules | {minimum: "varies_by_storage_class"}})
+    wait_until("the small object has moved", lambda: classes(site) == {"small": ["COLD"]}, retry_on=AssertionError)
+    assert f"{minimum}: varies_by_storage_class" in site.run("export")
+
+    site.run("bucket move data --to cold")
+    assert "storage_class: COLD" in site.run("export")
+    assert "has been moved to COLD" in apply({"storage_class": "STANDARD"})
+    assert "has been moved" not in apply({"storage_class": "COLD"})
+
+
 def test_only_an_administrator_moves_a_bucket_and_only_where_it_can_go(site):
     site.create()
     request = json.dumps({"bucket": "data", "to": "cold", "account": ACCOUNT})
@@ -225,6 +245,12 @@ def test_blocks_really_change_disks_and_a_failed_disk_is_reported(new_node, disk
         wait_until("the failure is reported", lambda: "move-failing" in findings(node))
         assert "did not store a block" in report(node, "ledger")["error"]
         assert ledger.unreadable(node) == {}
+
+        assert "--force" in refusal(node, *MOVE, "ledger", "--to=fast")
+        node.cli(*MOVE, "ledger", "--to=fast", "--force")
+        assert "move-failing" not in findings(node)
+        node.cli(*MOVE, "ledger", "--to=bulk", "--force", "--detach")
+        assert "at up to 2.0 MiB" in node.cli(*MOVE, "ledger", "--to=bulk", "--rate=2MiB", "--detach").stdout
     node.cli("cluster", "watch")
     node.cli(*MOVE, "ledger", "--to=bulk", "--rate=1GiB")
     assert "move-failing" not in findings(node)

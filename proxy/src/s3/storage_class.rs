@@ -83,9 +83,12 @@ impl S3Front {
         let Some((policy, _)) = find(&policies, class).filter(|(policy, label)| is_usable(*policy, label))
         else {
             let usable = policies.iter().filter(|(policy, label)| is_usable(*policy, label));
-            let names: Vec<String> = usable.map(|(policy, _)| class_of(&policies, policy)).collect();
+            let names: Vec<String> =
+                usable.map(|(_, label)| label.name.to_uppercase().replace('-', "_")).collect();
             let names = names.join(", ");
-            return Err(invalid(format!("The storage class is not valid. This bucket can use: {names}.")));
+            return Err(invalid(format!(
+                "The storage class is not valid. This bucket can use: STANDARD, {names}."
+            )));
         };
 
         self.store.require_moves().await?;

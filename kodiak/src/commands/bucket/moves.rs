@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::Args;
-use kodiak_node::config::data;
+use kodiak_node::config::{data, running};
 use kodiak_node::layout::count;
+use kodiak_node::local::NOT_RUNNING;
 use kodiak_node::moves::{Client, progress};
 use kodiak_node::output::{complain, say};
 use kodiak_node::s3_client::{TIMEOUT, Target};
@@ -41,7 +42,7 @@ pub struct Move {
     /// Do not wait for the objects to move.
     #[arg(long, short, requires = "to")]
     detach: bool,
-    /// Start even if the data may not fit.
+    /// Start even if the data may not fit, or if a failed disk or node keeps that from being checked.
     #[arg(long, requires = "to")]
     force: bool,
     /// Storage account, such as `AUTH_test`. Default: the administrator's, or the owner of the bucket's name.
@@ -62,18 +63,33 @@ fn parse_rate(text: &str) -> Result<ByteSize, String> {
 
 pub fn run(arguments: Move) -> Result<()> {
     let folder = arguments.data.clone().unwrap_or_else(data::default_folder);
+    let endpoints = running::endpoints(&folder).context(NOT_RUNNING)?;
+    ensure!(
+        endpoints.s3.is_some(),
+        "this node does not have the proxy role. Run the command on one that has"
+    );
     let client = Client { target: Target::local(&folder, TIMEOUT), account: arguments.account.clone() };
-    match (&arguments.bucket, &arguments.to) {
-        (Some(bucket), Some(to)) => start(&arguments, &folder, &client, &client.plan(bucket, to)?),
-        (bucket, _) => report(&arguments, &client, bucket.as_deref()),
+    let (Some(bucket), Some(to)) = (&arguments.bucket, &arguments.to) else {
+        return report(&arguments, &client, arguments.bucket.as_deref());
+    };
+
+    // Waiting for a move, or changing its rate, needs no checks, and must work while a node is down.
+    let is_running = |report: &MoveReport| !report.finished && report.to.eq_ignore_ascii_case(to);
+    if arguments.dry_run || !client.reports(Some(bucket))?.iter().any(is_running) {
+        prepare(&arguments, &folder, &client.plan(bucket, to)?)?;
+    }
+    if arguments.dry_run { Ok(()) } else { start(&arguments, &client, bucket, to) }
+}
+
+impl Move {
+    /// With --json, standard output holds only the result.
+    fn tell(&self, line: &str) {
+        if self.json { complain(format_args!("{line}")) } else { say!("{line}") }
     }
 }
 
-fn start(arguments: &Move, folder: &Path, client: &Client, plan: &MovePlan) -> Result<()> {
-    // With --json, standard output holds only the result.
-    let tell = |line: &str| if arguments.json { complain(format_args!("{line}")) } else { say!("{line}") };
-    describe_plan(plan).iter().for_each(|line| tell(line));
-
+fn prepare(arguments: &Move, folder: &Path, plan: &MovePlan) -> Result<()> {
+    describe_plan(plan).iter().for_each(|line| arguments.tell(line));
     let needs = MoveNeeds {
         record_policy: plan.record_policy.clone(),
         to: plan.to.clone(),
@@ -82,16 +98,19 @@ fn start(arguments: &Move, folder: &Path, client: &Client, plan: &MovePlan) -> R
         force: arguments.force,
     };
     prepare_move(folder, &needs)?;
+
     if arguments.dry_run {
-        tell("This was a dry run. Nothing has changed.");
+        arguments.tell("This was a dry run. Nothing has changed.");
         if arguments.json {
             say!("{}", serde_json::to_string_pretty(plan)?);
         }
-        return Ok(());
     }
+    Ok(())
+}
 
-    let mut report = client.start(&plan.bucket, &plan.to, arguments.rate.map(|rate| rate.as_u64()))?;
-    tell(&format!(
+fn start(arguments: &Move, client: &Client, bucket: &str, to: &str) -> Result<()> {
+    let mut report = client.start(bucket, to, arguments.rate.map(|rate| rate.as_u64()))?;
+    arguments.tell(&format!(
         "New objects now go to {}. The others move at up to {} a second.",
         report.to,
         ByteSize(report.rate)

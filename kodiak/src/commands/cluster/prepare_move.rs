@@ -48,10 +48,18 @@ struct Move {
 /// It writes only to standard error, because the caller's standard output may be JSON.
 pub fn prepare_move(folder: &Path, needs: &MoveNeeds) -> Result<()> {
     let review = Review::gather(folder)?;
-    review.check_upgraded()?;
-    review.check_devices_work()?;
-
     let plan = Move::plan(&review, needs)?;
+    if let Err(error) = review.check_upgraded().and_then(|()| review.check_devices_work()) {
+        // A move away from a failed disk's policy must be possible. Without every device, the space is unknown.
+        return match (plan.adds_replicas(&review.placement), needs.force) {
+            (true, _) => Err(error),
+            (false, true) => Ok(()),
+            (false, false) => {
+                Err(error.context("cannot check whether the bucket fits (--force skips this check)"))
+            }
+        };
+    }
+
     let after = plan.forecast(&review)?;
     plan.check_tolerance(&after)?;
     if !needs.force {
@@ -72,6 +80,12 @@ fn policy(placement: &Placement, index: PolicyIndex) -> &Policy {
 
 fn listing_replicas(placement: &Placement) -> usize {
     placement.accounts.replicas().min(placement.containers.replicas())
+}
+
+fn weaker(mut one: Tolerance, other: Tolerance) -> Tolerance {
+    one.disks = one.disks.min(other.disks);
+    one.nodes = one.nodes.min(other.nodes);
+    one
 }
 
 /// Such as `the loss of any 2 disks or any 1 node`.
@@ -111,6 +125,11 @@ impl Move {
             all.filter(|index| *index == records || internal.contains(&index.0.into())).collect();
         let raise = review.plan_raise(target.equivalent_replicas().try_into()?, &internal, records);
         Ok(Move { records, to, leaving, depends_on, raise })
+    }
+
+    fn adds_replicas(&self, placement: &Placement) -> bool {
+        let Raise { replicas, whole, records } = &self.raise;
+        listing_replicas(placement) < usize::from(*replicas) || !whole.is_empty() || !records.is_empty()
     }
 
     /// The rings once the replicas are raised.
@@ -193,16 +212,16 @@ impl Move {
             }
         }
 
-        let mut now = self.survives(before, self.to);
-        for (index, _) in &self.leaving {
-            let other = self.survives(before, *index);
-            now.disks = now.disks.min(other.disks);
-            now.nodes = now.nodes.min(other.nodes);
-        }
+        // No more than `kodiak status` says of each policy, although a bucket with more record replicas may survive more.
+        let reported = |placement: &Placement, blocks: PolicyIndex| {
+            weaker(self.survives(placement, blocks), placement.tolerance(policy(placement, blocks)))
+        };
+        let leaving = self.leaving.iter().map(|(index, _)| reported(before, *index));
+        let now = leaving.fold(reported(before, self.to), weaker);
         complain(format_args!(
             "The bucket now survives {}. After the move it survives {}.",
             failures(now),
-            failures(self.survives(after, self.to))
+            failures(reported(after, self.to))
         ));
     }
 

@@ -14,6 +14,7 @@ use crate::s3::access::grants::GROUPS;
 use crate::s3::call::{Call, valid_bucket_name};
 use crate::s3::error::S3Error;
 use crate::s3::iam::declared::Snapshot;
+use crate::s3::lifecycle::Lifecycle;
 use crate::s3::storage_class::STANDARD;
 use crate::s3::{S3Front, tags};
 use crate::store::{BucketSetting, LockConfiguration, Period, Versioning, data_policy};
@@ -84,7 +85,14 @@ impl S3Front {
             Setting::Replication => Box::pin(self.get_replication(call)).await?,
         };
         let xml = body.into_body().collect().await?.to_bytes();
-        documents::from_xml(&String::from_utf8_lossy(&xml)).map(Some)
+        let mut document = documents::from_xml(&String::from_utf8_lossy(&xml))?;
+        if setting == Setting::Lifecycle
+            && let Some(minimum) =
+                self.store.setting::<Lifecycle>(bucket)?.as_deref().and_then(Lifecycle::unusual_minimum)
+        {
+            document["TransitionDefaultMinimumObjectSize"] = minimum.into();
+        }
+        Ok(Some(document))
     }
 }
 

@@ -26,6 +26,7 @@ use crate::s3::call::{Call, valid_bucket_name};
 use crate::s3::error::S3Error;
 use crate::s3::iam::declared::IamPlan;
 use crate::s3::lifecycle::Lifecycle;
+use crate::s3::storage_class::policy_of;
 use crate::store::encryption::{BucketEncryption, Scheme};
 use crate::store::transfer::{Replication, Rules, is_importing};
 use crate::store::{
@@ -134,9 +135,23 @@ impl Planner<'_> {
         }))
     }
 
+    /// A file that names the bucket's first policy stays valid, or a move would make every start fail.
+    fn warn_of_move(&mut self, bucket: &Directory, node: &Node) {
+        let policies = self.front.store.policies();
+        let declared = node.get("storage_class").and_then(|class| policy_of(&policies, class.text().ok()?));
+        if declared.is_some_and(|declared| declared != data_policy(bucket)) {
+            let (_, name) = bucket.name.split_once('/').unwrap_or_default();
+            let class = self.front.class(data_policy(bucket));
+            self.report.warnings.push(format!(
+                "bucket {name}: it has been moved to {class}. Change its storage_class in the file"
+            ));
+        }
+    }
+
     async fn compare<'f>(&mut self, call: Call, node: &'f Node) -> Result<BucketPlan<'f>> {
         let front = self.front;
         let mut record = self.record(&call, node)?;
+        self.warn_of_move(&record, node);
         let earlier = self.iam.ledger.owned_settings(call.bucket(), call.record.as_deref());
         if call.record.is_none() {
             self.report.add(Action::Create, format!("bucket {}", call.bucket()));

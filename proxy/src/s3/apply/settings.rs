@@ -192,9 +192,12 @@ fn encode(setting: &impl Serialize, max: usize) -> Result<String> {
 
 /// Keeps `stored` if it has the same rules, because it can also hold an option that has no effect.
 fn lifecycle_rules(node: &Node, stored: &str) -> Result<String> {
-    let wanted = encode(&documents::parse(node, LIFECYCLE, lifecycle::parse)?, lifecycle::MAX_STORED)?;
+    let declared = documents::parse(node, LIFECYCLE, lifecycle::parse)?;
+    let has_same_minimum =
+        Lifecycle::decode(stored).is_ok_and(|old| old.unusual_minimum() == declared.unusual_minimum());
+    let wanted = encode(&declared, lifecycle::MAX_STORED)?;
     let rules = |json: &str| serde_json::from_str::<Value>(json).ok().map(|it| it["rules"].clone());
-    Ok(if rules(stored) == rules(&wanted) { stored.to_owned() } else { wanted })
+    Ok(if has_same_minimum && rules(stored) == rules(&wanted) { stored.to_owned() } else { wanted })
 }
 
 fn event_rules(node: &Node, region: &str) -> Result<String> {

@@ -71,10 +71,8 @@ impl S3Front {
         let mut lifecycle = parse(&self.receive_xml(call, body).await?)?;
         self.permit_rules(call, &bucket, &lifecycle)?;
         self.check_transitions(call.account(), bucket.policy, &lifecycle).await?;
-        lifecycle.transition_minimum = call.header(TRANSITION_MINIMUM).map(str::to_owned);
-        if !TRANSITION_MINIMUMS.contains(&transition_minimum(&lifecycle)) {
-            let values = TRANSITION_MINIMUMS.join(" or ");
-            return Err(S3Error::invalid_request(format!("{TRANSITION_MINIMUM} must be {values}.")));
+        if let Some(value) = call.header(TRANSITION_MINIMUM) {
+            lifecycle.transition_minimum = Some(parse::minimum(value)?);
         }
         let stored = serde_json::to_string(&lifecycle).map_err(|_| S3Error::internal())?;
         if stored.len() > MAX_STORED {
@@ -159,6 +157,14 @@ impl S3Front {
 
     fn day(&self) -> Day {
         Day(self.store.lifecycle_settings().day)
+    }
+}
+
+impl Lifecycle {
+    /// The minimum size of transitions, unless it is the default or has no effect.
+    pub(super) fn unusual_minimum(&self) -> Option<&str> {
+        let has_effect = self.rules.iter().any(Rule::has_transitions);
+        Some(transition_minimum(self)).filter(|value| has_effect && *value != TRANSITION_MINIMUMS[0])
     }
 }
 

@@ -9,6 +9,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::rules::{Expiration, Filter, Form, Lifecycle, NoncurrentExpiration, Rule};
 use super::transition::{NoncurrentTransition, Transition, TransitionTime};
+use super::{TRANSITION_MINIMUM, TRANSITION_MINIMUMS};
 use crate::s3::call::MAX_KEY;
 use crate::s3::error::S3Error;
 use crate::s3::xml;
@@ -25,6 +26,9 @@ const DAY_NANOS: i128 = 24 * 3600 * 1_000_000_000;
 struct ConfigurationXml {
     #[serde(rename = "Rule")]
     rules: Vec<RuleXml>,
+    /// S3 has it in a header. The AWS CLI's output and the file of `kodiak apply` have it beside the rules.
+    #[serde(rename = "TransitionDefaultMinimumObjectSize")]
+    transition_minimum: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -124,7 +128,19 @@ pub(in crate::s3) fn parse(text: &[u8]) -> Result<Lifecycle, S3Error> {
     if let Some(repeated) = rules.iter().find(|rule| !ids.insert(&rule.id)) {
         return Err(invalid("ID", &repeated.id, "Each rule must have its own ID."));
     }
-    Ok(Lifecycle { rules, transition_minimum: None })
+    Ok(Lifecycle {
+        rules,
+        transition_minimum: document.transition_minimum.as_deref().map(minimum).transpose()?,
+    })
+}
+
+/// Checks a value of `x-amz-transition-default-minimum-object-size`.
+pub(super) fn minimum(value: &str) -> Result<String, S3Error> {
+    if TRANSITION_MINIMUMS.contains(&value) {
+        return Ok(value.to_owned());
+    }
+    let values = TRANSITION_MINIMUMS.join(" or ");
+    Err(S3Error::invalid_request(format!("{TRANSITION_MINIMUM} must be {values}.")))
 }
 
 fn rule(rule: RuleXml) -> Result<Rule, S3Error> {

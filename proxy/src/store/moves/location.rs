@@ -14,7 +14,7 @@ const POLICY: &str = ObjectRecord::BLOCK_POLICY;
 const CLASS: &str = "-class";
 const MASK: &str = "-id-mask";
 /// The time that the listing showed before a move. A listing entry's own time is that of the last write of its record.
-const LISTED_AT: &str = "-listed-at";
+const LISTED_AT: &str = ObjectRecord::LISTED_AT;
 
 type Fields = Vec<(String, String)>;
 
@@ -104,9 +104,8 @@ impl DataLocation {
 
     /// [`DataLocation::write`] for a move, which must not change the time in listings.
     pub(super) fn write_moved(self, fields: &mut Fields, listed: Timestamp) {
-        let listed = field(fields, LISTED_AT).map_or_else(|| hex::encode(listed.to_bytes()), str::to_owned);
         self.write(fields);
-        fields.push((LISTED_AT.into(), listed));
+        fields.push((LISTED_AT.into(), hex::encode(listed.to_bytes())));
     }
 }
 

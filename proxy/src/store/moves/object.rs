@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use kodiak_storage_api::{
-    Layout, Mode, ObjectPath, ObjectRecord, Pending, PolicyIndex, StoredVersion, Version, VersionId,
+    Layout, Mode, ObjectPath, ObjectRecord, Pending, PolicyIndex, StoredVersion, Timestamp, Version,
+    VersionId,
 };
 
 use super::copy::{CopiedBlocks, Source, Throttle};
-use super::location::DataLocation;
+use super::location::{DataLocation, restore_listed_time};
 use crate::store::commit::written_at;
 use crate::store::encryption::is_encrypted;
 use crate::store::register::{Draft, Register};
@@ -68,6 +69,17 @@ impl Relocation {
             && (has_blocks || written_at(record) == written_at(&self.source))
     }
 
+    fn listed_time(&self, stored: &StoredVersion) -> Timestamp {
+        let written = stored.version.timestamp();
+        if is_versioned_head(Some(stored)) {
+            return written;
+        }
+        // Not the ballot, which an earlier attempt may have raised.
+        let mut row = stored.version.row(&self.path, self.policy, written.max(stored.stamp.origin));
+        restore_listed_time(&mut row);
+        row.timestamp
+    }
+
     fn draft(&self, stored: Option<&StoredVersion>) -> Result<Draft, StoreError> {
         let stored = stored.ok_or(StoreError::PreconditionFailed)?;
         // A journal record has the layout of the object that it commits.
@@ -80,12 +92,7 @@ impl Relocation {
             copy.hand_over()?;
             *extents = copy.mask.extents(extents);
         }
-        // Not the ballot, which an earlier attempt may have raised.
-        let listed = if is_versioned_head(Some(stored)) {
-            record.timestamp
-        } else {
-            record.timestamp.max(stored.stamp.origin)
-        };
+        let listed = self.listed_time(stored);
         self.location.write_moved(&mut record.listing, listed);
         let inline = stored.inline.clone().filter(|_| stored.version.is_inline()).into_iter().collect();
         Ok(Draft { at: Some(record.timestamp), version: Version::Live(record), inline })

@@ -102,7 +102,12 @@ impl Site {
         let node = &self.fixture.node;
         for _ in 0..100 {
             tokio::time::sleep(Duration::from_secs(1)).await;
-            if node.next_work(DeviceIndex(0), WorkKind::Free, u64::MAX, 1).await.unwrap().is_empty() {
+            if node
+                .next_work(DeviceIndex(0), WorkKind::Free, self.store().now() + 3600, 1)
+                .await
+                .unwrap()
+                .is_empty()
+            {
                 return node.contents().await.blocks.iter().map(|(key, ..)| key.policy).collect();
             }
         }
