@@ -20,14 +20,23 @@ const MIN_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_INTERVAL: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;
 
+/// A pass also counts the objects that failed to move, so after a failure only the moved ones are certain.
+fn done_bytes(report: &MoveReport) -> u64 {
+    let done = match (&report.error, report.pass) {
+        (Some(_), _) => report.moved_bytes,
+        (None, 0 | 1) => report.checked_bytes,
+        (None, _) => report.total_bytes,
+    };
+    done.min(report.total_bytes)
+}
+
 /// How far an unfinished move has come, in words.
 pub fn progress(report: &MoveReport) -> String {
-    let percent =
-        (u128::from(report.checked_bytes) * 100).checked_div(report.total_bytes.into()).unwrap_or(0);
-    match report.pass {
-        0 | 1 => format!("{percent}% done"),
-        pass => format!("looking for remaining objects, pass {pass}"),
+    if report.pass > 1 && report.error.is_none() {
+        return format!("looking for remaining objects, pass {}", report.pass);
     }
+    let percent = (u128::from(done_bytes(report)) * 100).checked_div(report.total_bytes.into());
+    format!("{}% done", percent.unwrap_or(0))
 }
 
 pub struct Client {
@@ -70,8 +79,7 @@ impl Client {
         let mut last_response = begun;
         let mut shown = None;
         while !report.finished {
-            let done = if report.pass > 1 { report.total_bytes } else { report.checked_bytes };
-            bar.set(done / MIB, report.total_bytes / MIB);
+            bar.set(done_bytes(&report) / MIB, report.total_bytes / MIB);
             std::thread::sleep((begun.elapsed() / 10).clamp(MIN_INTERVAL, MAX_INTERVAL));
 
             let obstacle = match self.reports(Some(&report.bucket)) {

@@ -2,11 +2,12 @@
 
 import json
 import random
+import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from botocore.exceptions import ClientError
-from framework import wait_until
+from framework import run, wait_until
 from framework.prediction import Disk, destroy, killed, pulled
 from framework.workloads import Churn, Ledger
 from mixed_disks import Machine, holders, refusal
@@ -68,7 +69,8 @@ def put_parts(site, name, key=(), **options):
     upload = B | {"Key": name} | dict(key)
     upload["UploadId"] = site.s3.create_multipart_upload(**upload, **options)["UploadId"]
     bodies = enumerate([random.Random(2).randbytes((5 << 20) + 1), b"tail"], 1)
-    parts = [{"PartNumber": n, "ETag": site.s3.upload_part(**upload, PartNumber=n, Body=it)["ETag"]} for n, it in bodies]
+    etags = {n: site.s3.upload_part(**upload, PartNumber=n, Body=it)["ETag"] for n, it in bodies}
+    parts = [{"PartNumber": n, "ETag": etag} for n, etag in etags.items()]
     site.s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
 
 
@@ -245,6 +247,7 @@ def test_blocks_really_change_disks_and_a_failed_disk_is_reported(new_node, disk
         wait_until("the failure is reported", lambda: "move-failing" in findings(node))
         assert "did not store a block" in report(node, "ledger")["error"]
         assert ledger.unreadable(node) == {}
+        assert "is moving to bulk: 0% done" in node.cli("status", check=False).stdout
 
         assert "--force" in refusal(node, *MOVE, "ledger", "--to=fast")
         node.cli(*MOVE, "ledger", "--to=fast", "--force")
@@ -297,6 +300,14 @@ def test_a_grown_store_survives_two_disks_after_a_move_with_a_crash(new_node, di
         node.cli("device", "add", each.name, each.path)
         node.cli("cluster", "watch")
     node.cli("cluster", "policy", "add", "wide", "--erasure=4+2", "--default")
+
+    # This disk would hold less after the move, but the new copy is written before the old one is freed.
+    filler = disks[0].mount / "other-program"
+    run("fallocate", "--length", shutil.disk_usage(filler.parent).free - (12 << 20), filler)
+    wait_until("the disk is reported", lambda: "can refuse writes" in findings(node).get("device-full", ""))
+    assert "device d1 of node local is full" in refusal(node, *MOVE, "ledger", "--to=wide", "--dry-run")
+    filler.unlink()
+    wait_until("the disk has space", lambda: "device-full" not in findings(node))
 
     # It sorts last, and takes over a minute at the first rate.
     slow = {"Bucket": "ledger", "Key": "slow"}

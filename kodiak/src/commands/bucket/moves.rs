@@ -154,16 +154,15 @@ fn describe_plan(plan: &MovePlan) -> Vec<String> {
     let MovePlan { bucket, account, current, to, .. } = plan;
     let of = |it: &Amount| amount(it.objects, it.bytes);
     let mut lines = vec![printable(&format!("The bucket {bucket} ({account}) has the policy {current}."))];
-    lines.extend(
-        plan.moves
-            .iter()
-            .map(|(from, it)| format!("To move from {from} to {to}: {}, with old versions.", of(it))),
-    );
+    lines.extend(plan.moves.iter().map(|(from, it)| format!("To move from {from} to {to}: {}.", of(it))));
     if plan.moves.is_empty() {
         lines.push(format!("No object has to move to {to}."));
     }
     if plan.stays.objects > 0 {
-        lines.push(format!("Stored with their metadata, or in {to} already: {}.", of(&plan.stays)));
+        lines.push(format!(
+            "Nothing to copy, because they are small or in {to} already: {}.",
+            of(&plan.stays)
+        ));
     }
     if plan.keeps_class.objects > 0 {
         lines.push(format!(

@@ -63,7 +63,7 @@ pub fn prepare_move(folder: &Path, needs: &MoveNeeds) -> Result<()> {
     let after = plan.forecast(&review)?;
     plan.check_tolerance(&after)?;
     if !needs.force {
-        plan.check_space(&review, &after)?;
+        plan.check_space(&review, &after).context("cannot move the bucket (--force skips this check)")?;
     }
 
     plan.describe(&review.placement, &after);
@@ -177,6 +177,10 @@ impl Move {
 
     /// The further replicas come first, so nothing that the move frees makes space for them.
     fn check_space(&self, review: &Review, after: &Placement) -> Result<()> {
+        if !self.leaving.is_empty() {
+            review.check_accepts_blocks(policy(after, self.to))?;
+        }
+
         let leaving =
             Vec::from_iter(self.leaving.iter().map(|(index, bytes)| (policy(after, *index), *bytes)));
         let mut incoming = review.incoming_with_backfills(after);
@@ -184,7 +188,7 @@ impl Move {
             let sum = incoming.entry(device).or_default();
             *sum = sum.saturating_add(bytes);
         }
-        review.check_spare_bytes(&incoming).context("cannot move the bucket (--force skips this check)")
+        review.check_spare_bytes(&incoming)
     }
 
     fn describe(&self, before: &Placement, after: &Placement) {

@@ -142,6 +142,22 @@ impl Review {
         Ok(self.map.as_deref().map_or(Ok(0), kodiak_cluster::change::unsettled)? as u64)
     }
 
+    /// A move writes to every device of `policy` before it frees anything, even on a device that gains nothing in the end.
+    pub fn check_accepts_blocks(&self, policy: &Policy) -> Result<()> {
+        for device in policy.ring.devices().filter(|device| device.weight > 0.0) {
+            let report =
+                self.nodes.iter().find(|node| node.name == device.node).and_then(|node| node.report());
+            let is_full = report.is_some_and(|report| report.full_devices.contains(&device.name));
+            ensure!(
+                !is_full,
+                "device {} of node {} is full. Free some space first",
+                device.name,
+                device.node
+            );
+        }
+        Ok(())
+    }
+
     /// What holds up a backfill, for the operator.
     pub fn obstacles(&self) -> Vec<String> {
         let mut obstacles = Vec::new();
