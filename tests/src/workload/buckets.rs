@@ -8,6 +8,10 @@ use crate::history::{Rules, Versioning};
 
 /// The storage policy that erasure-coded buckets ask for.
 pub const ERASURE_POLICY: &str = "erasure";
+/// The storage class of [`ERASURE_POLICY`].
+pub const ERASURE_CLASS: &str = "ERASURE";
+/// The policy of the other buckets.
+pub const REPLICATED_POLICY: &str = "Policy-0";
 
 const ENCRYPTION: &str = "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>\
     <SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule>\
@@ -18,6 +22,11 @@ const NONCURRENT: &str = "<Filter/><NoncurrentVersionExpiration><NoncurrentDays>
     </NoncurrentVersionExpiration><Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>";
 const ODD_TAGS: &str = "<Filter><Tag><Key>odd</Key><Value>true</Value></Tag></Filter>\
     <Expiration><Date>2020-01-01T00:00:00Z</Date></Expiration>";
+/// For the first key of a moving bucket.
+const TRANSITIONS: &str = "<Filter><Prefix>key000</Prefix></Filter>\
+    <Transition><Days>1</Days><StorageClass>ERASURE</StorageClass></Transition>\
+    <NoncurrentVersionTransition><NoncurrentDays>1</NoncurrentDays><StorageClass>ERASURE</StorageClass>\
+    </NoncurrentVersionTransition>";
 
 /// A kind of bucket.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +39,7 @@ pub struct Bucket {
     pub(super) locked: bool,
     pub(super) rules: Rules,
     encrypted: bool,
+    pub(super) moving: bool,
 }
 
 const PLAIN: Bucket = Bucket {
@@ -39,6 +49,7 @@ const PLAIN: Bucket = Bucket {
     locked: false,
     rules: Rules::None,
     encrypted: false,
+    moving: false,
 };
 const VERSIONED: Bucket = Bucket { name: "versioned", versioning: Versioning::Enabled, ..PLAIN };
 
@@ -63,6 +74,16 @@ impl Bucket {
         self.versioning != Versioning::Never
     }
 
+    /// The same kind with more blocks, writes that choose a class, and a transition rule. It needs [`ERASURE_POLICY`].
+    #[must_use]
+    pub fn moving(self) -> Bucket {
+        Bucket { moving: true, ..self }
+    }
+
+    pub(super) fn has_lifecycle(&self) -> bool {
+        self.rules != Rules::None || self.moving
+    }
+
     /// Creates it without versioning.
     pub(super) async fn create(&self, session: &Session, name: &str) -> Result<(), String> {
         let create = Call::new(Api::Swift, Method::PUT, name);
@@ -81,19 +102,24 @@ impl Bucket {
         if self.locked {
             session.insist(&configure(name, "object-lock", LOCK)).await?;
         }
-        let rule = match self.rules {
-            Rules::None => return Ok(()),
-            Rules::Noncurrent => NONCURRENT,
-            Rules::OddTags => ODD_TAGS,
+        if !self.has_lifecycle() {
+            return Ok(());
+        }
+
+        let rule = |id, rule| format!("<Rule><ID>{id}</ID><Status>Enabled</Status>{rule}</Rule>");
+        let expiry = match self.rules {
+            Rules::None => String::new(),
+            Rules::Noncurrent => rule("rule", NONCURRENT),
+            Rules::OddTags => rule("rule", ODD_TAGS),
         };
-        let rule = format!("<Rule><ID>rule</ID><Status>Enabled</Status>{rule}</Rule>");
-        let rules = format!("<LifecycleConfiguration>{rule}</LifecycleConfiguration>");
+        let transitions = if self.moving { rule("transitions", TRANSITIONS) } else { String::new() };
+        let rules = format!("<LifecycleConfiguration>{expiry}{transitions}</LifecycleConfiguration>");
         session.insist(&configure(name, "lifecycle", &rules)).await
     }
 
     /// Stops the scans of a bucket that is no longer used.
     pub(super) async fn retire(&self, session: &Session, name: &str) -> Result<(), String> {
-        if self.rules == Rules::None {
+        if !self.has_lifecycle() {
             return Ok(());
         }
         session.insist(&Call::new(Api::S3, Method::DELETE, name).query("lifecycle")).await

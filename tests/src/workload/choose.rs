@@ -44,7 +44,8 @@ pub(super) fn choose(
         (8, any, Put(data, Condition::None)),
         (3, any, Put(data, Condition::Absent)),
         (8, any, Put(data, unchanged)),
-        (2, S3, Put(parts, Condition::None)),
+        // Even a small part has blocks, which can move.
+        (2 + 12 * u32::from(bucket.moving), S3, Put(parts, Condition::None)),
         (2, S3, Put(parts, if random.random() { unchanged } else { Condition::Absent })),
         (4 * named, any, source),
         (3, any, Delete(Condition::None)),

@@ -15,8 +15,7 @@ use super::wire::Wire;
 use super::{Bucket, Report};
 use crate::Answer;
 use crate::history::{
-    Api, Condition, Content, Event, Name, Operation, Outcome, Rules, Target, Verdict, Versioning, check,
-    shrink,
+    Api, Condition, Content, Event, Name, Operation, Outcome, Target, Verdict, Versioning, check, shrink,
 };
 
 const CLIENTS: usize = 3;
@@ -86,7 +85,7 @@ impl Key {
 
     async fn client(&self, session: &Session) {
         for _ in 0..OPERATIONS_PER_CLIENT {
-            if self.bucket.rules != Rules::None {
+            if self.bucket.has_lifecycle() {
                 let pause = LIFECYCLE_PAUSE.mul_f64(self.record.lock().random.random());
                 sleep(pause).await;
             }

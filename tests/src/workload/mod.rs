@@ -7,6 +7,7 @@
 mod buckets;
 mod choose;
 mod key;
+mod mover;
 mod session;
 mod wire;
 
@@ -19,8 +20,9 @@ use tokio::time::sleep;
 
 pub use crate::history::Api;
 use crate::history::{Outcome, Versioning};
-pub use buckets::{BUCKETS, Bucket, ERASURE_POLICY};
+pub use buckets::{BUCKETS, Bucket, ERASURE_CLASS, ERASURE_POLICY, REPLICATED_POLICY};
 use key::Key;
+pub use mover::Mover;
 pub use session::{Lost, Session, Transport};
 use wire::Wire;
 
@@ -64,6 +66,11 @@ impl<'a> Round<'a> {
         Ok(Round { session, buckets, size })
     }
 
+    /// The names of its buckets.
+    pub fn bucket_names(&self) -> Vec<String> {
+        self.buckets.iter().map(|prepared| prepared.name.clone()).collect()
+    }
+
     /// Runs the clients to their end.
     pub async fn run(&self) {
         join_all(self.buckets.iter().map(|bucket| bucket.run(self.session, self.size))).await;
@@ -92,7 +99,10 @@ impl Prepared {
             (true, false) => 23,
         };
         let key = |number: usize| {
-            let wire = Wire::new(&name, format!("key{number:03}"), large_every);
+            let mut wire = Wire::new(&name, format!("key{number:03}"), large_every);
+            if bucket.moving {
+                wire = wire.for_moves(size);
+            }
             Key::new(bucket, wire, Report::digest_of(&(&name, number)))
         };
         let mut keys: Vec<Key> = (0..size.lanes * size.keys).map(key).collect();

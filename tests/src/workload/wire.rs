@@ -7,6 +7,7 @@ use http::Method;
 use serde_json::Value;
 
 use super::session::{Call, describe, header};
+use super::{ERASURE_CLASS, Size};
 use crate::Answer;
 use crate::history::{Api, Condition, Content, Edit, Entry, Id, Name, Operation, Outcome, Seen, Target};
 
@@ -16,6 +17,10 @@ const CONTENT_TYPE: &str = "application/x-write-";
 const RETENTION_HOUR: &str = "2100-01-01T00:";
 /// Too large to be stored in the object's record.
 const LARGE: usize = 70_000;
+/// Too large for the record even in a replicated policy.
+const LARGE_IN_ANY_POLICY: usize = 270_000;
+/// Too large for the record under erasure coding, and small enough to be hashed on the request's thread.
+const MEDIUM: usize = 17_000;
 
 /// The names and contents that the clients of one key use.
 pub(super) struct Wire {
@@ -23,6 +28,9 @@ pub(super) struct Wire {
     pub key: String,
     /// Every so manieth write is large. 0: none.
     large_every: u32,
+    large_len: usize,
+    /// Some S3 writes ask for [`ERASURE_CLASS`].
+    has_classes: bool,
     /// By [`Id`].
     pub ids: Vec<String>,
     /// By ETag.
@@ -31,13 +39,33 @@ pub(super) struct Wire {
 
 impl Wire {
     pub fn new(bucket: &str, key: String, large_every: u32) -> Wire {
-        Wire { bucket: bucket.to_owned(), key, large_every, ids: Vec::new(), contents: HashMap::new() }
+        Wire {
+            bucket: bucket.to_owned(),
+            key,
+            large_every,
+            large_len: LARGE,
+            has_classes: false,
+            ids: Vec::new(),
+            contents: HashMap::new(),
+        }
+    }
+
+    /// Gives more objects blocks, because only blocks move.
+    pub fn for_moves(self, size: Size) -> Wire {
+        let large_len = if size.large_objects { LARGE_IN_ANY_POLICY } else { MEDIUM };
+        Wire { large_every: 3, large_len, has_classes: true, ..self }
+    }
+
+    /// Adds the headers of write `number`.
+    fn write(&self, call: Call, number: u32) -> Call {
+        let has_class = self.has_classes && call.api == Api::S3 && number % 5 < 2;
+        typed(call, number).header_if(has_class, "x-amz-storage-class", ERASURE_CLASS)
     }
 
     fn bytes(&self, content: Content) -> Bytes {
         let line = format!("{} {} {}\n", self.bucket, self.key, content.data);
         let is_large = content.data.checked_rem(self.large_every) == Some(0);
-        line.repeat(if is_large { LARGE / line.len() } else { 2 }).into()
+        line.repeat(if is_large { self.large_len / line.len() } else { 2 }).into()
     }
 
     fn etag(&mut self, content: Content) -> String {
@@ -80,9 +108,12 @@ impl Wire {
             Operation::Put(content, condition) => {
                 self.etag(content);
                 let put = self.call(api, Method::PUT, Target::Current).body(self.bytes(content));
-                self.conditional(typed(put, number), condition)
+                self.conditional(self.write(put, number), condition)
             }
-            Operation::CopySource(source, content) => typed(self.copy(api, source, content), number),
+            Operation::CopySource(source, content) => {
+                let copy = self.copy(api, source, content);
+                self.write(copy, number)
+            }
             Operation::Delete(condition) => {
                 self.conditional(self.call(api, Method::DELETE, Target::Current), condition)
             }
@@ -140,7 +171,7 @@ impl Wire {
     }
 
     pub fn create_upload(&self, number: u32) -> Call {
-        typed(self.call(Api::S3, Method::POST, Target::Current).query("uploads"), number)
+        self.write(self.call(Api::S3, Method::POST, Target::Current).query("uploads"), number)
     }
 
     /// The upload of the only part, and the completion.
@@ -185,6 +216,8 @@ impl Wire {
             }
             (404 | 405 | 412, _) => Outcome::Unmet,
             (400, Operation::CopySource(..)) if text.contains("delete marker") => Outcome::Unmet,
+            // The simulation allows an upload only two seconds.
+            (400, _) if text.contains("the upload took longer") => Outcome::Unknown,
             (403, _) if text.contains("object lock") => Outcome::Locked,
             (409, _) => Outcome::Conflict,
             _ => return None,

@@ -54,9 +54,10 @@ impl Run {
     /// The most that the logs of full disks may hold. See docs/design/fault-testing.md.
     fn space_bound(&self) -> u64 {
         let layout = self.cluster.layout;
+        let needed = layout.needed.min(layout.needed_when_moved.unwrap_or(u8::MAX));
         let copy = |register: &Register| match &register.value {
             Value::Object(body) if body.len() <= ERASURE_INLINE_MAX => body.len() as u64,
-            Value::Object(body) => body.len() as u64 / u64::from(layout.needed),
+            Value::Object(body) => body.len() as u64 / u64::from(needed),
             Value::Absent | Value::DeleteMarker => 0,
         };
         let live: u64 = self.model.registers.values().map(copy).sum();

@@ -22,22 +22,33 @@ pub struct Layout {
     pub copies: u8,
     /// How many of them a read needs.
     pub needed: u8,
+    /// What `needed` is in a second policy, to which versions move.
+    pub needed_when_moved: Option<u8>,
 }
 
 impl Layout {
     /// No replica hides what the engine loses.
-    pub const SINGLE: Layout = Layout { disks: &[0], copies: 1, needed: 1 };
-    pub const REPLICATED: Layout = Layout { disks: &[0, 1, 2], copies: 3, needed: 1 };
+    pub const SINGLE: Layout = Layout::new(&[0], 1, 1);
+    pub const REPLICATED: Layout = Layout::new(&[0, 1, 2], 3, 1);
     /// A power cut hits every fragment. The fourth disk takes handoffs.
-    pub const ERASURE: Layout = Layout { disks: &[0, 0, 0, 0], copies: 3, needed: 2 };
+    pub const ERASURE: Layout = Layout::new(&[0, 0, 0, 0], 3, 2);
     pub const ALL: [Layout; 6] = [
         Layout::SINGLE,
         Layout::REPLICATED,
         Layout::ERASURE,
-        Layout { disks: &[0, 0], copies: 1, needed: 1 },
-        Layout { disks: &[0, 0, 1, 2], copies: 3, needed: 1 },
-        Layout { disks: &[0, 0, 1, 1, 2, 2], copies: 6, needed: 4 },
+        Layout::new(&[0, 0], 1, 1),
+        Layout::new(&[0, 0, 1, 2], 3, 1),
+        Layout::new(&[0, 0, 1, 1, 2, 2], 6, 4),
     ];
+    pub const MOVING: [Layout; 3] = [
+        Layout { needed_when_moved: Some(2), ..Layout::REPLICATED },
+        Layout { needed_when_moved: Some(1), ..Layout::ERASURE },
+        Layout { needed_when_moved: Some(1), ..Layout::SINGLE },
+    ];
+
+    const fn new(disks: &'static [usize], copies: u8, needed: u8) -> Layout {
+        Layout { disks, copies, needed, needed_when_moved: None }
+    }
 
     fn placement(self) -> Placement {
         let ring = |replicas: u8| {
@@ -48,15 +59,20 @@ impl Layout {
             builder.rebalance(1).unwrap();
             builder.ring().unwrap()
         };
-        let protection = match self.needed {
+        let protection = |needed| match needed {
             1 => Protection::Replicated,
             data => Protection::Erasure(ErasureCode::new(data, self.copies - data).unwrap()),
         };
+        let first = Policy::new(ring(self.copies), protection(self.needed));
+        let second = self.needed_when_moved.map(|needed| Policy {
+            name: "second".into(),
+            ..Policy::new(ring(self.copies), protection(needed))
+        });
         Placement {
             key: PlacementKey::new([7; 32]),
             accounts: ring(self.copies.min(3)),
             containers: ring(self.copies.min(3)),
-            objects: vec![Policy::new(ring(self.copies), protection)],
+            objects: [first].into_iter().chain(second).collect(),
             default_policy: PolicyIndex(0),
         }
     }

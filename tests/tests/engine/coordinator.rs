@@ -9,16 +9,18 @@ use http_body_util::BodyExt;
 use kodiak_auth::{ClusterSecret, FixedUser, FixedUsers, Secret, TokenLife};
 use kodiak_proxy::http::{Front, RequestBody, RequestContext};
 use kodiak_proxy::s3::{S3Front, S3Settings};
-use kodiak_proxy::store::{EncryptionSettings, SharedStore, Store, Testing, Waits};
+use kodiak_proxy::store::{EncryptionSettings, SharedStore, Store, StoreError, Testing, Waits};
 use kodiak_proxy::swift::{SwiftFront, SwiftSettings};
 use kodiak_storage_api::jobs::{JobKind, Jobs, LocalDevice, Pace};
-use kodiak_storage_api::{Clock, Nodes, Placement, Replica, StorageNode};
+use kodiak_storage_api::{Clock, Nodes, ObjectPath, Placement, PolicyIndex, Replica, StorageNode};
 use kodiak_storage_node::repair::heal::Healer;
 use kodiak_storage_node::repair::replicator::{self, PassJobs};
 use kodiak_storage_node::{AuditCursor, Node};
 use kodiak_tests::Answer;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
+
+use crate::model::Name;
 
 const SECRET: [u8; 32] = [9; 32];
 const UNLIMITED: u64 = 1 << 40;
@@ -86,6 +88,13 @@ impl Coordinator {
             .header("authorization", format!("Bearer {}", self.token))
             .header("content-length", body.len());
         self.runtime.block_on(send(self.s3.clone(), request.body(body).unwrap()))
+    }
+
+    /// Moves a version as a transition does. Returns whether anything has changed.
+    pub fn move_version(&self, name: &Name, to: PolicyIndex) -> Result<bool, StoreError> {
+        let path = ObjectPath::new("AUTH_test", name.bucket, &name.key);
+        let version = name.version.as_ref().map(|id| id.parse().unwrap());
+        self.runtime.block_on(self.store.move_object(&path, version, to))
     }
 
     /// Gives the queue workers a turn, without waiting for their timers.

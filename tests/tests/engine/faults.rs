@@ -40,6 +40,9 @@ impl Run {
                 }
             }
         }
+        if self.cluster.layout.needed_when_moved.is_some() {
+            self.move_some(40);
+        }
         assert!(self.cluster.least_available() > floor, "refused writes have drained the reserve");
 
         self.check_contents();

@@ -13,6 +13,7 @@ mod faults;
 mod lossy;
 mod model;
 mod mount;
+mod moves;
 #[path = "../../../storage-node/tests/node/small.rs"]
 #[expect(dead_code, reason = "the file systems limit the space here")]
 mod small;
@@ -50,13 +51,17 @@ fn is_long() -> bool {
 
 /// Runs a scenario and the final checks for each seed. The seed also selects the layout.
 fn for_seeds(gate: Range<u64>, long: Range<u64>, scenario: impl Fn(&mut Run)) {
+    for_seeds_in(&Layout::ALL, gate, long, scenario);
+}
+
+fn for_seeds_in(layouts: &[Layout], gate: Range<u64>, long: Range<u64>, scenario: impl Fn(&mut Run)) {
     let chosen = std::env::var("ENGINE_SEEDS").ok().map(|range| {
         let (first, end) = range.split_once("..").expect("ENGINE_SEEDS=A..B");
         first.parse().unwrap()..end.parse().unwrap()
     });
     in_namespace(|| {
         for seed in chosen.unwrap_or(if is_long() { long } else { gate }) {
-            let mut run = Run::new(Layout::ALL[seed as usize % Layout::ALL.len()], seed);
+            let mut run = Run::new(layouts[seed as usize % layouts.len()], seed);
             scenario(&mut run);
             run.finish();
         }
@@ -80,26 +85,64 @@ fn points(stride: usize) -> impl Iterator<Item = u64> {
     (0..).step_by(if is_long() { 1 } else { stride })
 }
 
+fn inject_every_fault(run: &mut Run) {
+    let mut faults = [
+        ("overfill", Run::overfill as fn(&mut Run)),
+        ("take_space", Run::take_space),
+        ("take_inodes", Run::take_inodes),
+        ("cut_power_under_load", Run::cut_power_under_load),
+        ("flip_any_bit", Run::flip_any_bit),
+    ]
+    .repeat(if is_long() { 2 } else { 1 });
+    faults.shuffle(&mut run.random);
+
+    for (name, fault) in faults {
+        println!("{name}");
+        run.work(12);
+        fault(run);
+        run.wait_for_devices();
+        run.check_contents();
+    }
+}
+
 #[test]
 fn every_fault_in_random_order_matches_the_model() {
-    for_seeds(2..3, 0..18, |run| {
-        let mut faults = [
-            ("overfill", Run::overfill as fn(&mut Run)),
-            ("take_space", Run::take_space),
-            ("take_inodes", Run::take_inodes),
-            ("cut_power_under_load", Run::cut_power_under_load),
-            ("flip_any_bit", Run::flip_any_bit),
-        ]
-        .repeat(if is_long() { 2 } else { 1 });
-        faults.shuffle(&mut run.random);
+    for_seeds(2..3, 0..18, inject_every_fault);
+}
 
-        for (name, fault) in faults {
-            println!("{name}");
-            run.work(12);
-            fault(run);
-            run.wait_for_devices();
-            run.check_contents();
+#[test]
+fn every_fault_during_moves_matches_the_model() {
+    for_seeds_in(&Layout::MOVING, 0..1, 0..9, |run| {
+        inject_every_fault(run);
+        println!("{} moves", run.moves);
+        assert!(run.moves > 0);
+    });
+}
+
+#[test]
+fn a_power_cut_at_each_write_and_sync_of_a_move_loses_nothing() {
+    for_seeds_in(&Layout::MOVING, 1..2, 0..3, |run| {
+        for bucket in BUCKETS {
+            let name = run.name_in(bucket);
+            let body = run.body(INLINE_MAX + 1);
+            assert!(run.put_at(name, body));
         }
+        assert!(run.put_multipart(20_000));
+        let names = run.model.names(|_| true);
+
+        let cuts = points(11).take_while(|changes| {
+            let was_cut = run.cut_power(0, *changes, |run| {
+                for name in &names {
+                    run.move_version(name);
+                }
+            });
+            // The collector and the free queue act on whatever the cut has left.
+            run.check_space();
+            run.check_contents();
+            was_cut
+        });
+        assert!(cuts.last() > Some(10));
+        assert!(run.moves >= names.len() as u64);
     });
 }
 

@@ -61,6 +61,8 @@ pub struct Run {
     pub in_outage: bool,
     /// The number of writes and deletes so far.
     pub changes: u64,
+    /// The number of moves that have succeeded.
+    pub moves: u64,
     /// By the upload's URL.
     completions: HashMap<String, Completion>,
 }
@@ -76,6 +78,7 @@ impl Run {
             random,
             in_outage: false,
             changes: 0,
+            moves: 0,
             completions: HashMap::new(),
         };
 
@@ -261,6 +264,9 @@ impl Run {
                 3..6 => self.put_delete_marker(),
                 6..12 => self.delete_percent(1),
                 _ => _ = self.put_any(),
+            }
+            if self.cluster.layout.needed_when_moved.is_some() {
+                self.move_some(1);
             }
         }
     }

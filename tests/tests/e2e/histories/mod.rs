@@ -12,7 +12,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
-use kodiak_tests::workload::{BUCKETS, Bucket, Report, Round, Session, Size};
+use futures_util::future::try_join_all;
+use kodiak_tests::workload::{BUCKETS, Bucket, ERASURE_POLICY, Mover, Report, Round, Session, Size};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rustix::process::Signal;
@@ -78,22 +79,48 @@ struct Run {
     nodes: Nodes,
     buckets: Vec<Bucket>,
     size: Size,
+    /// The versions that have moved, if the buckets keep moving between two policies.
+    moved: Option<u64>,
 }
 
 impl Run {
+    fn new(nodes: Nodes, buckets: Vec<Bucket>, size: Size) -> Run {
+        Run { nodes, buckets, size, moved: None }
+    }
+
+    fn moving(self) -> Run {
+        Run { buckets: self.buckets.into_iter().map(Bucket::moving).collect(), moved: Some(0), ..self }
+    }
+
     fn round(&mut self, runtime: &tokio::runtime::Runtime, faults: Faults, seed: u64) -> Result<Report> {
         let (begun, connections) = (Instant::now(), self.nodes.connections.clone());
         let (user, key) = connections.user_and_key();
-        let session = runtime.block_on(Session::log_in(connections, &user, &key)).map_err(Error::msg)?;
+        let log_in =
+            || runtime.block_on(Session::log_in(connections.clone(), &user, &key)).map_err(Error::msg);
+        let session = log_in()?;
+        let mover = Mover::new(log_in()?);
         let round =
             runtime.block_on(Round::prepare(&session, &self.buckets, self.size, seed)).map_err(Error::msg)?;
+        let moving = if self.moved.is_some() { round.bucket_names() } else { Vec::new() };
         let count = std::thread::scope(|scope| {
             let ((running, stop), nodes) = (channel(), &mut self.nodes);
             let injector = scope.spawn(move || inject(nodes, faults, seed, &stop));
-            runtime.block_on(round.run());
+            runtime.block_on(async {
+                tokio::select! {
+                    () = round.run() => {}
+                    () = mover.keep_moving(&moving), if !moving.is_empty() => {}
+                }
+            });
             drop(running);
             injector.join().map_err(|_| anyhow!("the fault injector panicked"))?
         })?;
+        // The final reads then find every version in its new blocks.
+        let finished = moving.iter().map(|bucket| mover.finish(bucket, ERASURE_POLICY));
+        runtime.block_on(try_join_all(finished)).map_err(Error::msg)?;
+        if let Some(moved) = &mut self.moved {
+            *moved += mover.moved();
+        }
+
         let report = runtime.block_on(round.finish()).map_err(Error::msg)?;
         self.nodes.check_running()?;
         println!("round {seed}, {count} faults ({faults:?}), {:.0?}: {report}", begun.elapsed());
@@ -120,6 +147,10 @@ impl Run {
             }
         }
         println!("total: {total}");
+        if let Some(moved) = self.moved {
+            println!("{moved} versions moved with their buckets while the clients ran");
+            ensure!(moved > 0, "nothing has moved");
+        }
         Ok(())
     }
 }
@@ -141,7 +172,7 @@ fn number(variable: &str, default: u64) -> Result<u64> {
 #[test]
 fn histories_through_three_nodes_are_valid() -> Result<()> {
     let size = Size { lanes: 1, keys: 1, large_objects: true };
-    let run = Run { nodes: Nodes::start(REPLICATED, None)?, buckets: BUCKETS.to_vec(), size };
+    let run = Run::new(Nodes::start(REPLICATED, None)?, BUCKETS.to_vec(), size);
     run.check(&[Faults::None, Faults::Kills, Faults::Pauses], 0, 0)
 }
 
@@ -153,15 +184,28 @@ fn long_histories_are_valid_under_every_fault() -> Result<()> {
     let buckets = selected("HISTORY_BUCKETS", &BUCKETS, |bucket| bucket.name.to_owned())?;
     let (operations, seed) = (number("HISTORY_OPERATIONS", 100_000)?, number("HISTORY_SEED", 0)?);
     let size = Size { lanes: 22_usize.div_ceil(buckets.len()), keys: 4, large_objects: true };
-    Run { nodes: Nodes::start(REPLICATED, Some(Network::create(NODES)?))?, buckets, size }
+    Run::new(Nodes::start(REPLICATED, Some(Network::create(NODES)?))?, buckets, size)
         .check(&faults, operations, seed)
+}
+
+#[test]
+#[ignore = "takes minutes and needs network namespaces: make histories"]
+fn histories_are_valid_while_buckets_move() -> Result<()> {
+    let all = [Faults::None, Faults::Kills, Faults::Pauses, Faults::Partitions];
+    let faults = selected("HISTORY_FAULTS", &all, |faults| format!("{faults:?}"))?;
+    let buckets = selected("HISTORY_BUCKETS", &BUCKETS, |bucket| bucket.name.to_owned())?;
+    let operations = number("HISTORY_OPERATIONS", 10_000)?;
+    let size = Size { lanes: 1, keys: 3, large_objects: true };
+
+    let nodes = Nodes::start(REPLICATED, Some(Network::create(NODES)?))?;
+    Run::new(nodes, buckets, size).moving().check(&faults, operations, number("HISTORY_SEED", 0)?)
 }
 
 fn check_erasure(nodes: usize, devices: usize, more: &[Faults]) -> Result<()> {
     let nodes = Nodes::start(Layout { nodes, devices, erasure: Some("4+2") }, None)?;
     let faults = [&[Faults::HungDisks, Faults::LostDisks, Faults::NewDisk], more].concat();
     let size = Size { lanes: 1, keys: 3, large_objects: true };
-    Run { nodes, buckets: BUCKETS.to_vec(), size }.check(&faults, 0, number("HISTORY_SEED", 0)?)
+    Run::new(nodes, BUCKETS.to_vec(), size).check(&faults, 0, number("HISTORY_SEED", 0)?)
 }
 
 #[test]

@@ -9,7 +9,7 @@ use kodiak_storage_api::{
     Row, StorageNode, StoredVersion, Tree, WorkKind,
 };
 
-use super::{POLICY, Plane};
+use super::Plane;
 
 /// A second by which everything is due.
 const FAR: u64 = 4_000_000_000;
@@ -39,19 +39,19 @@ impl Plane {
         }
         let map = self.world.proxy().current_map();
         for (key, copies) in &all.objects {
-            self.in_place(&map, (Tree::Objects(POLICY), key.place()), None, copies)?;
+            self.in_place(&map, (Tree::Objects(key.policy), key.place()), None, copies)?;
         }
         for (key, copies) in &all.directories {
             let name = copies.values().next().map_or("", |(directory, _)| &directory.name);
             self.in_place(&map, (Tree::of_directory(name), key.place()), None, copies)?;
         }
         for (key, copies) in &all.blocks {
-            self.in_place(&map, (Tree::Blocks(POLICY), key.place), key.fragment(), copies)
+            self.in_place(&map, (Tree::Blocks(key.policy), key.place), key.fragment(), copies)
                 .map_err(|wrong| format!("{key:?}: {wrong}"))?;
         }
         let objects: Vec<(&ObjectPath, &StoredVersion)> =
             all.objects.values().filter_map(|copies| copies.values().next()).map(|(p, s)| (p, s)).collect();
-        named(&map, &objects, &all.blocks)?;
+        named(&map, &all)?;
         listed(&objects, &all.directories)?;
         self.queued().await
     }
@@ -126,18 +126,17 @@ fn live<'a>(
 }
 
 /// Whether the blocks are those that records name.
-fn named(
-    map: &Map,
-    objects: &[(&ObjectPath, &StoredVersion)],
-    blocks: &Copies<BlockKey, bool>,
-) -> Result<(), String> {
+fn named(map: &Map, All { objects, blocks, .. }: &All) -> Result<(), String> {
     let mut named = BTreeSet::new();
-    for (path, record, _) in live(objects) {
+    for (object, copies) in objects {
+        let Some((path, stored)) = copies.values().next() else { continue };
+        let Some(record) = stored.version.live() else { continue };
+        let policy = record.block_policy().unwrap_or(object.policy);
         let Layout::Extents(extents) = &record.layout else { continue };
         for extent in extents {
             for index in 0..extent.blocks() {
-                let key = map.block(POLICY, extent.data, index).map_err(|error| error.to_string())?;
-                let codec = map.codec(POLICY).map_err(|error| error.to_string())?;
+                let key = map.block(policy, extent.data, index).map_err(|error| error.to_string())?;
+                let codec = map.codec(policy).map_err(|error| error.to_string())?;
                 let keys = match codec {
                     Some(codec) => (0..codec.code().fragments()).map(|f| key.of_fragment(f)).collect(),
                     None => vec![key],
@@ -164,9 +163,11 @@ fn listed(
     let mut totals: BTreeMap<String, (u64, u64)> = BTreeMap::new();
     for (path, record, _) in live(objects) {
         let container = path.container_path().to_owned();
-        expected.entry(container.clone()).or_default().insert(path.object().to_owned(), (1, record.size));
+        // The bytes of a linked version count in the container of the versions.
+        let size = if matches!(record.layout, Layout::Version(_)) { 0 } else { record.size };
+        expected.entry(container.clone()).or_default().insert(path.object().to_owned(), (1, size));
         let (objects, bytes) = totals.entry(container).or_default();
-        (*objects, *bytes) = (*objects + 1, *bytes + record.size);
+        (*objects, *bytes) = (*objects + 1, *bytes + size);
     }
     let existing = || {
         let all = directories.values().filter_map(|copies| copies.values().next());

@@ -71,11 +71,16 @@ impl Cluster {
         }
         let mut all = self.fronts.lock();
         if all.get(&place).is_none_or(|fronts| fronts.process != process) {
-            store.set_encryption(EncryptionSettings::default(), &SECRET).expect("no key file");
+            let mut encryption = EncryptionSettings::default();
+            encryption.customer_keys_over_http = true;
+            store.set_encryption(encryption, &SECRET).expect("no key file");
             store.set_lifecycle(LifecycleSettings { day: 1, ..LifecycleSettings::default() });
             let (stop, stopped) = watch::channel(false);
             if place >= PROXIES {
                 run_lifecycle(&store, &Jobs::new(store.shared_clock()), &stopped);
+            }
+            if place >= PROXIES && store.policies().count() > 1 {
+                store.run_moves(1 << 40, &stopped);
             }
             let s3 = S3Front::new(store.clone(), self.users.clone(), S3Settings::default());
             if let Some(remote) = &self.remote {
@@ -85,6 +90,14 @@ impl Cluster {
             all.insert(place, Fronts { process, s3, swift, _stop: stop });
         }
         all.get(&place).map(|fronts| if api == Api::S3 { fronts.s3.clone() } else { fronts.swift.clone() })
+    }
+
+    /// A new process starts its jobs together with its fronts.
+    pub(super) async fn restart_jobs(self: Arc<Self>) {
+        loop {
+            (0..self.nodes()).for_each(|place| drop(self.front(place, Api::S3)));
+            sleep(Duration::from_millis(200)).await;
+        }
     }
 }
 

@@ -8,6 +8,7 @@ mod clients;
 mod ending;
 mod histories;
 mod machine;
+mod moves;
 pub mod operator;
 mod transfer;
 
@@ -95,13 +96,17 @@ async fn begin(seed: u64, replicas: u16, mutation: Mutation) -> (Arc<Plane>, Clu
         _ => Protection::Replicated,
     };
     let map = operator::found(nodes, nodes - 1, replicas, protection);
+    (begin_with(seed, mutation, nodes, &map).await, map)
+}
+
+async fn begin_with(seed: u64, mutation: Mutation, nodes: usize, map: &ClusterMap) -> Arc<Plane> {
     let shape = Shape { nodes, regions: 1, machines: true, max_upload: Some(MAX_UPLOAD) };
-    let world = World::with_rings(seed, mutation, shape, operator::rings(&map));
+    let world = World::with_rings(seed, mutation, shape, operator::rings(map));
     let crashes = (0..nodes).map(|_| Notify::new()).collect();
     let over = watch::Sender::new(false);
     let plane = Arc::new(Plane { world: world.clone(), crashes, wiped: Mutex::default(), over });
     world.begin().await;
-    (plane, map)
+    plane
 }
 
 impl Plane {

@@ -66,12 +66,16 @@ pub fn found(machines: usize, up: usize, replicas: u16, protection: Protection) 
     if protection == Protection::Replicated {
         return replicated;
     }
-    let (name, mode) = ("cut".to_owned(), Mode::Strict);
-    let policy = NewPolicy { name, protection, replicas: 0, part_power: None, default: false, mode };
-    let both = apply(&replicated, &Change::AddPolicy(policy), NOW).expect("a change");
-    let mut map = both.expect("another map");
+    let mut map = add_policy(&replicated, "cut", protection);
     map.policies.remove(0);
     map
+}
+
+/// Adds an erasure-coded policy.
+pub fn add_policy(map: &ClusterMap, name: &str, protection: Protection) -> ClusterMap {
+    let (name, mode) = (name.to_owned(), Mode::Strict);
+    let policy = NewPolicy { name, protection, replicas: 0, part_power: None, default: false, mode };
+    apply(map, &Change::AddPolicy(policy), NOW).expect("a change").expect("another map")
 }
 
 fn address() -> SocketAddr {

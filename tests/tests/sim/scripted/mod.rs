@@ -1,6 +1,7 @@
 //! Three nodes with their background workers, and faults that each test chooses itself.
 
 mod full;
+mod moves;
 mod overwrites;
 mod readers;
 
@@ -12,7 +13,9 @@ use futures_util::TryStreamExt;
 use kodiak_proxy::store::{NewObject, Precondition, SharedStore, Store, StoreError, Testing, Waits};
 use kodiak_storage_api::jobs::{Jobs, LocalDevice};
 use kodiak_storage_api::memory::{Faults, MemoryNode};
-use kodiak_storage_api::{DeviceIndex, NodeError, Note, NoteReply, ObjectPath, PolicyIndex, StorageNode};
+use kodiak_storage_api::{
+    DeviceIndex, NodeError, Note, NoteReply, ObjectPath, Placement, PolicyIndex, StorageNode, Timestamp,
+};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -35,6 +38,32 @@ struct Script {
     has_pauses: bool,
     /// Notes for which this returns a reply never reach a node.
     forge: Option<fn(&Note) -> Option<NoteReply>>,
+    /// This node serves blocks and listings, but no object records.
+    without_records: Option<usize>,
+    minority: Option<Minority>,
+    /// The record writes since `minority` was set, by their origins.
+    writes: Vec<Timestamp>,
+}
+
+/// After some record writes, the later ones reach only one node.
+#[derive(Clone, Copy, Debug)]
+struct Minority {
+    node: usize,
+    after: usize,
+}
+
+impl Script {
+    fn lets_write(&mut self, node: usize, origin: Timestamp) -> bool {
+        let Some(minority) = self.minority else { return true };
+        if !self.writes.contains(&origin) {
+            self.writes.push(origin);
+        }
+        node == minority.node || self.writes.iter().take(minority.after).any(|early| *early == origin)
+    }
+
+    fn has_cut_off_a_write(&self) -> bool {
+        self.minority.is_some_and(|minority| self.writes.len() > minority.after)
+    }
 }
 
 struct Network {
@@ -60,6 +89,17 @@ impl Link {
         if script.is_overloaded { Err(NodeError::Overloaded) } else { Ok(&self.node) }
     }
 
+    /// `write` is the origin of the record that the call writes.
+    async fn reach_records(&self, write: Option<Timestamp>) -> Result<&MemoryNode, NodeError> {
+        let node = self.reach().await?;
+        let mut script = self.network.script.lock();
+        let is_let = write.is_none_or(|origin| script.lets_write(self.number, origin));
+        if !is_let || script.without_records == Some(self.number) {
+            return Err(NodeError::Unavailable("the message was lost".into()));
+        }
+        Ok(node)
+    }
+
     fn delay(&self) -> Duration {
         let mut random = self.network.random.lock();
         let latency = Duration::from_millis(random.random_range(0..4));
@@ -81,6 +121,15 @@ macro_rules! pass {
             None => node.note($device, $note).await,
         }
     }};
+    ($link:ident, write_object($device:ident, $write:ident)) => {
+        $link.reach_records(Some($write.stamp.origin)).await?.write_object($device, $write).await
+    };
+    ($link:ident, read_object($($argument:ident),*)) => {
+        $link.reach_records(None).await?.read_object($($argument),*).await
+    };
+    ($link:ident, prepare($($argument:ident),*)) => {
+        $link.reach_records(None).await?.prepare($($argument),*).await
+    };
     ($link:ident, $method:ident($($argument:ident),*)) => {
         $link.reach().await?.$method($($argument),*).await
     };
@@ -102,6 +151,10 @@ struct Cluster {
 
 impl Cluster {
     async fn start(seed: u64) -> Cluster {
+        Cluster::start_with(seed, placement(NODES, 1)).await
+    }
+
+    async fn start_with(seed: u64, placement: Placement) -> Cluster {
         let start = Instant::now();
         let network =
             Arc::new(Network { script: Mutex::default(), random: StdRng::seed_from_u64(seed).into() });
@@ -120,7 +173,7 @@ impl Cluster {
             };
             let testing = Testing { seed: Some(seed << 8 | process as u64), ..Testing::default() };
             let clock = clock(start, Arc::default(), process + 1);
-            Store::for_test(placement(NODES, 1), &(0..NODES).map(link).collect(), clock, testing)
+            Store::for_test(placement.clone(), &(0..NODES).map(link).collect(), clock, testing)
                 .expect("a store")
         };
 

@@ -41,7 +41,7 @@ impl Site {
             cluster.remote = Some(Box::new(move |process| wan.remote(&world, process)));
         }
         let cluster = Arc::new(cluster);
-        tokio::spawn(restart_jobs(cluster.clone()));
+        tokio::spawn(cluster.clone().restart_jobs());
         let login =
             Request::get("/auth/v1.0").header("x-auth-user", "test:admin").header("x-auth-key", "testing");
         let answer = cluster.send(0, Api::Swift, login.body(Bytes::new()).expect("a request")).await;
@@ -120,14 +120,6 @@ impl Drop for Site {
     fn drop(&mut self) {
         self.plane.over.send_replace(true);
         self.plane.world.close();
-    }
-}
-
-/// A new process starts its jobs together with its fronts.
-async fn restart_jobs(cluster: Arc<Cluster>) {
-    loop {
-        (0..cluster.nodes()).for_each(|place| drop(cluster.front(place, Api::S3)));
-        sleep(Duration::from_millis(200)).await;
     }
 }
 
