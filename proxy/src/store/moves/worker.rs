@@ -188,9 +188,8 @@ impl Worker<'_> {
         let mut visit =
             Visit { position: Position::of(&version), bytes: listed.size, result: Ok(Outcome::Unneeded) };
         let is_listed_elsewhere = self.store.policy_to_leave(self.bucket, listed, self.state.to).is_some();
-        // A failed move can leave a listing entry that no majority's record agrees with.
-        let is_verified = self.state.progress.pass.number > 0
-            && (listed.location.policy.is_some() || self.store.has_blocks(self.bucket, listed));
+        // A failed move can leave a listing entry that no majority's record agrees with, even for an inline object.
+        let is_verified = self.state.progress.pass.number > 0;
         if version.marker || !is_listed_elsewhere && !is_verified {
             return visit;
         }
