@@ -46,7 +46,6 @@ pub struct MixedArgs {
 
 #[derive(Clone, Copy, PartialEq)]
 enum Layout {
-    /// Only the SSDs, and no bulk traffic.
     AllSsd,
     Classes,
     NoClasses,
@@ -72,6 +71,8 @@ struct Sample {
 struct Figures {
     load: Load,
     all_ssd: Sample,
+    /// The all-SSD store beside another store's bulk traffic, with which it shares only the process and the CPU.
+    two_stores: Sample,
     classes: Sample,
     no_classes: Sample,
 }
@@ -84,14 +85,16 @@ pub fn main(args: &MixedArgs) -> Result<()> {
         "all SSD, per s",
         "classes / all SSD",
         "hard disks busy",
+        "two stores / all SSD",
         "no classes / all SSD",
     ]);
-    for Figures { load, all_ssd, classes, no_classes } in &all {
+    for Figures { load, all_ssd, two_stores, classes, no_classes } in &all {
         table.row(vec![
             format!("{load:?}"),
             format!("{:.0}", all_ssd.per_second),
             format!("{:.2}", classes.per_second / all_ssd.per_second),
             format!("{:.0}%", classes.busy * 100.0),
+            format!("{:.2}", two_stores.per_second / all_ssd.per_second),
             format!("{:.2}", no_classes.per_second / all_ssd.per_second),
         ]);
     }
@@ -101,27 +104,29 @@ pub fn main(args: &MixedArgs) -> Result<()> {
 
 async fn compare(args: &MixedArgs) -> Result<Vec<Figures>> {
     let folder = tempfile::tempdir_in(&args.folder.folder)?;
-    let mut rigs = Vec::new();
-    for layout in [Layout::AllSsd, Layout::Classes, Layout::NoClasses] {
-        rigs.push(Rig::open(&folder.path().canonicalize()?.join(rigs.len().to_string()), layout).await?);
-    }
+    let root = folder.path().canonicalize()?;
+    let ssds = Rig::open(&root.join("ssds"), Layout::AllSsd).await?;
+    let classes = Rig::open(&root.join("classes"), Layout::Classes).await?;
+    let mixed = Rig::open(&root.join("mixed"), Layout::NoClasses).await?;
+    // The measured store, and the one with the bulk traffic.
+    let pairs = [(&ssds, None), (&ssds, Some(&classes)), (&classes, Some(&classes)), (&mixed, Some(&mixed))];
 
     let mut all = Vec::new();
     for load in [Load::Listing, Load::SmallGet, Load::SmallPut, Load::VolumeFlush] {
-        let mut samples: [Vec<Sample>; 3] = Default::default();
+        let mut samples: [Vec<Sample>; 4] = Default::default();
         // The stores take turns, so that a noisy moment does not favour one.
         for _ in 0..args.repeats {
-            for (rig, samples) in rigs.iter().zip(&mut samples) {
-                samples.push(rig.measure(load, Duration::from_millis(args.millis)).await?);
+            for ((rig, bulk), samples) in pairs.iter().zip(&mut samples) {
+                samples.push(rig.measure(load, *bulk, Duration::from_millis(args.millis)).await?);
             }
         }
-        let [all_ssd, classes, no_classes] = samples.map(|mut samples| {
+        let [all_ssd, two_stores, classes, no_classes] = samples.map(|mut samples| {
             samples.sort_by(|a, b| a.per_second.total_cmp(&b.per_second));
             samples[samples.len() / 2]
         });
-        all.push(Figures { load, all_ssd, classes, no_classes });
+        all.push(Figures { load, all_ssd, two_stores, classes, no_classes });
     }
-    rigs.iter().for_each(|rig| rig.node.shutdown());
+    [ssds, classes, mixed].iter().for_each(|rig| rig.node.shutdown());
     Ok(all)
 }
 
@@ -145,7 +150,6 @@ impl Layout {
 }
 
 struct Rig {
-    layout: Layout,
     node: Arc<Node>,
     store: SharedStore,
     disks: Arc<Spindles>,
@@ -182,26 +186,30 @@ impl Rig {
                 put(&store, policy, key).await?;
             }
         }
-        Ok(Rig { layout, node, store, disks })
+        Ok(Rig { node, store, disks })
     }
 
-    async fn measure(&self, load: Load, length: Duration) -> Result<Sample> {
-        self.disks.reset(true);
+    /// Runs the load on this store, while bulk traffic saturates the spinning disks of `busy`.
+    async fn measure(&self, load: Load, busy: Option<&Rig>, length: Duration) -> Result<Sample> {
+        let disks = &busy.unwrap_or(self).disks;
+        disks.reset(true);
         let begun = Instant::now();
         let end = begun + length;
         let mut bulk = JoinSet::new();
-        for client in (0..BULK_CLIENTS).filter(|_| self.layout != Layout::AllSsd) {
-            bulk.spawn(saturate(self.store.clone(), client, end));
+        if let Some(rig) = busy {
+            for client in 0..BULK_CLIENTS {
+                bulk.spawn(saturate(rig.store.clone(), client, end));
+            }
         }
 
         let clients = if matches!(load, Load::VolumeFlush) { 1 } else { CLIENTS };
         let tasks = (0..clients).map(|client| tokio::spawn(repeat(self.store.clone(), load, client, end)));
         let done: usize = try_join_all(tasks).await?.into_iter().sum::<Result<_>>()?;
         let per_second = done as f64 / begun.elapsed().as_secs_f64();
-        let busy = self.disks.busy().as_secs_f64() / begun.elapsed().as_secs_f64() / DISKS_PER_CLASS as f64;
+        let busy = disks.busy().as_secs_f64() / begun.elapsed().as_secs_f64() / DISKS_PER_CLASS as f64;
 
         bulk.join_all().await.into_iter().collect::<Result<()>>()?;
-        self.disks.reset(false);
+        disks.reset(false);
         Ok(Sample { per_second, busy })
     }
 }
