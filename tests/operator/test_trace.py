@@ -127,6 +127,24 @@ def test_each_filter_excludes_requests(node):
     assert "from 1s to 30s" in refusal(node, "top", "--interval", "5m")
 
 
+def test_denials_can_be_read_afterwards(node):
+    access, secret = limited_key(node)
+    reader = node.s3(aws_access_key_id=access, aws_secret_access_key=secret)
+    denied = [refused(reader.put_object, Key=key) for key in ("first", "second", "third")]
+    refused(reader.get_object, Key="missing")
+
+    def failed(*options):
+        return [json.loads(line) for line in node.cli("trace", "--failed", "--json", *options).stdout.splitlines()]
+
+    wait_until("the last denial is recorded", lambda: len(failed("--bucket", "photos")) >= 3)
+    lines = failed("--bucket", "photos")
+    assert sorted(line["request_id"] for line in lines) == sorted(denied)
+    assert all("limited key" in line["reason"] for line in lines)
+    assert failed("--user", access, "--count", 1) == lines[-1:]
+    assert failed("--status", "5xx") == []
+    assert secret not in json.dumps(lines)
+
+
 def test_time_goes_to_its_cause_and_the_slowest_are_kept(node):
     swift = node.swift()
     swift("PUT", "/photos/large", data=bytes(32 << 20))

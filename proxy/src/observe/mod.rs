@@ -1,10 +1,12 @@
 //! What `kodiak usage`, `kodiak trace` and `kodiak top` show, and the metrics of each bucket.
 //!
 //! Every request fills a draft (`record`), which goes to this node's `sink` when the response ends. The sink keeps the
-//! `slowest` drafts, and feeds the `watches` of current readers. A reader polls one node through `s3::observe`, and that
-//! node's [`Observer`] polls the others (`cluster`). Nothing is pushed, so no request ever waits for a reader.
+//! `slowest` drafts and the latest `failures`, and feeds the `watches` of current readers. A reader polls one node through
+//! `s3::observe`, and that node's [`Observer`] polls the others (`cluster`). Nothing is pushed, so no request ever waits
+//! for a reader.
 
 mod cluster;
+mod failures;
 mod filter;
 mod meters;
 pub(crate) mod record;

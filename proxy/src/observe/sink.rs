@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
+use super::failures::Failures;
 use super::meters::Counters;
 use super::record::{Device, Draft, Outcome};
 use super::slowest::Slowest;
@@ -23,6 +24,7 @@ pub(super) struct Sink {
     pub(super) traces: Watches<Buffer>,
     pub(super) tops: Watches<Counts>,
     pub(super) slowest: Slowest,
+    pub(super) failures: Failures,
     pub(super) counters: Counters,
 }
 
@@ -34,6 +36,7 @@ impl Sink {
             traces: Watches::default(),
             tops: Watches::default(),
             slowest: Slowest::new(Instant::now()),
+            failures: Failures::default(),
             counters: Counters::new(metered_buckets),
         })
     }
@@ -44,7 +47,8 @@ impl Sink {
         self.tops.feed(now, |counts| counts.add_request(draft));
 
         let is_slow = self.slowest.wants(draft, now);
-        if !is_slow && !self.traces.is_active() {
+        let has_failed = Failures::wants(draft);
+        if !is_slow && !has_failed && !self.traces.is_active() {
             return;
         }
         draft.ended = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64);
@@ -53,6 +57,9 @@ impl Sink {
         }
 
         self.traces.feed(now, |buffer| buffer.add(draft));
+        if has_failed {
+            self.failures.add(draft);
+        }
         if is_slow {
             self.slowest.add(draft, now);
         }

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
+use super::failures::KEPT;
 use super::meters::{Counters, IDLE};
 use super::record::{self, Draft, Recording, Start};
 use super::sink::Sink;
@@ -92,6 +93,20 @@ fn each_minute_keeps_its_slowest_requests_for_an_hour() {
     };
     assert_eq!(kept(1), Vec::from_iter([1, 2].into_iter().chain(90..100)));
     assert_eq!(kept(MINUTES), [1, 2]);
+}
+
+#[test]
+fn a_flood_of_denials_is_bounded_and_leaves_the_server_errors() {
+    let sink = Sink::new(Weak::new(), 0);
+    let statuses = [503, 200, 404].into_iter().chain([401; KEPT]).chain([403; KEPT]);
+    for status in statuses {
+        let mut draft = draft(1);
+        draft.status = status;
+        sink.submit(&mut draft, Instant::now());
+    }
+
+    let kept = sink.failures.read(|draft| Some(draft.status));
+    assert_eq!(kept, [&[403; KEPT][..], &[503]].concat());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Single requests: those since a reader's previous poll, or the slowest recent ones.
+//! Single requests: those since a reader's previous poll, the slowest recent ones, or the latest failures.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -34,6 +34,8 @@ enum Source {
     Live(Reader),
     /// At most this many.
     Slowest(usize),
+    /// Likewise.
+    Failed(usize),
 }
 
 /// Requests of all nodes.
@@ -42,7 +44,7 @@ enum Source {
 pub struct Trace {
     /// Every member of the cluster.
     pub nodes: Vec<NodeState>,
-    /// In the order in which they ended, or the slowest first.
+    /// In the order in which they ended, unless the slowest were requested. Those are sorted by duration.
     pub requests: Vec<Request>,
 }
 
@@ -121,15 +123,15 @@ impl Request {
         Request {
             time: iso_date(Timestamp::from_micros(draft.ended, 0)) + "Z",
             node: String::new(),
-            request_id: draft.id.to_owned(),
+            request_id: draft.id.to_string(),
             api: draft.api.into(),
-            operation: draft.names.operation.to_owned(),
+            operation: draft.names.operation.to_string(),
             address: draft.address,
-            user: draft.names.user.to_owned(),
-            limited_key: draft.names.limited_key.to_owned(),
-            account: draft.names.account.to_owned(),
-            bucket: draft.names.bucket.to_owned(),
-            key: draft.names.key.to_owned(),
+            user: draft.names.user.to_string(),
+            limited_key: draft.names.limited_key.to_string(),
+            account: draft.names.account.to_string(),
+            bucket: draft.names.bucket.to_string(),
+            key: draft.names.key.to_string(),
             status: draft.status,
             error: draft.error.into(),
             reason: draft.reason().to_owned(),
@@ -157,6 +159,11 @@ impl Request {
 fn keep_slowest(requests: &mut Vec<Request>, limit: usize) {
     requests.sort_by_key(|request| Reverse(request.auth_us + request.rate_limit_us + request.store_us));
     requests.truncate(limit);
+}
+
+fn keep_latest(requests: &mut Vec<Request>, limit: usize) {
+    requests.sort_by(|one, other| one.time.cmp(&other.time));
+    requests.drain(..requests.len().saturating_sub(limit));
 }
 
 /// The requests that wait for one reader.
@@ -194,6 +201,7 @@ pub(super) struct Part {
 impl Observer {
     pub(super) fn own_trace(&self, TraceQuery { source, filter }: &TraceQuery) -> Result<Part, String> {
         let now = Instant::now();
+        let select = |draft: &Draft| filter.matches(draft).then(|| Request::of(draft));
         match *source {
             Source::Live(reader) => {
                 let next = Buffer { filter: filter.clone(), ..Buffer::default() };
@@ -202,9 +210,13 @@ impl Observer {
                 Ok(Part { requests, sequence: Some(collected.sequence), dropped: Some(dropped) })
             }
             Source::Slowest(limit) => {
-                let mut requests =
-                    self.sink.slowest.read(now, |draft| filter.matches(draft).then(|| Request::of(draft)));
+                let mut requests = self.sink.slowest.read(now, select);
                 keep_slowest(&mut requests, limit);
+                Ok(Part { requests, sequence: None, dropped: None })
+            }
+            Source::Failed(limit) => {
+                let mut requests = self.sink.failures.read(select);
+                keep_latest(&mut requests, limit);
                 Ok(Part { requests, sequence: None, dropped: None })
             }
         }
@@ -230,6 +242,7 @@ impl Observer {
             Source::Live(_) if trace.nodes.len() == 1 => {}
             Source::Live(_) => trace.requests.sort_by(|one, other| one.time.cmp(&other.time)),
             Source::Slowest(limit) => keep_slowest(&mut trace.requests, limit),
+            Source::Failed(limit) => keep_latest(&mut trace.requests, limit),
         }
         trace
     }

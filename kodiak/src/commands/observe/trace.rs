@@ -1,4 +1,4 @@
-//! `kodiak trace`: requests as they end, or the slowest recent ones.
+//! `kodiak trace`: requests as they end, the slowest recent ones, or the latest failures.
 
 use std::collections::HashMap;
 use std::num::NonZeroUsize;
@@ -15,14 +15,15 @@ use serde_json::{Value, json};
 use super::{INVALID_RESPONSE, ask, print_json};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const SLOWEST_SHOWN: usize = 20;
+const RECORDED_SHOWN: usize = 20;
 
 /// See `kodiak trace --help`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   kodiak trace --bucket photos --status 401,403
   kodiak trace --slower-than 500ms --for 10m --json > slow.jsonl
-  kodiak trace --slowest")]
+  kodiak trace --slowest
+  kodiak trace --failed --bucket photos")]
 pub struct Trace {
     /// Only requests for buckets of this name.
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
@@ -45,7 +46,10 @@ pub struct Trace {
     /// Print the slowest requests of the last hour instead, and end.
     #[arg(long)]
     slowest: bool,
-    /// End after this many requests. Default: 20 with `--slowest`, and otherwise no limit.
+    /// Print the latest requests that were denied or had a server error instead, and end.
+    #[arg(long, conflicts_with_all = ["slowest", "duration"])]
+    failed: bool,
+    /// End after this many requests. Default: 20 with `--slowest` or `--failed`, and otherwise no limit.
     #[arg(long)]
     count: Option<NonZeroUsize>,
     /// End after this time, such as `30s`.
@@ -61,14 +65,18 @@ pub struct Trace {
 /// Runs the command.
 pub fn run(options: Trace) -> Result<()> {
     let mut reader = Reader { server: options.target.connect(TIMEOUT)?, nodes: HashMap::new(), options };
-    if !reader.options.slowest {
+    let count = reader.options.count.map_or(RECORDED_SHOWN, NonZeroUsize::get);
+    let (source, if_empty) = if reader.options.slowest {
+        (json!({ "slowest": count }), "None of the slowest requests of the last hour matches.")
+    } else if reader.options.failed {
+        (json!({ "failed": count }), "None of the latest denied and failed requests matches.")
+    } else {
         return reader.follow();
-    }
+    };
 
-    let count = reader.options.count.map_or(SLOWEST_SHOWN, NonZeroUsize::get);
-    let trace = reader.fetch(json!({ "slowest": count }))?;
+    let trace = reader.fetch(source)?;
     if trace.requests.is_empty() {
-        complain(format_args!("None of the slowest requests of the last hour matches."));
+        complain(format_args!("{if_empty}"));
     }
     reader.print(trace)
 }

@@ -44,6 +44,7 @@ impl Hash for Device {
 }
 
 /// A request's reads, or its writes, of one device.
+#[derive(Clone)]
 pub(in crate::observe) struct Calls {
     pub(crate) device: Device,
     /// The sink sets it if it keeps the draft.

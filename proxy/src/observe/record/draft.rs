@@ -27,7 +27,7 @@ pub(crate) enum Phase {
 }
 
 /// A string of bounded length.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Text(String);
 
 impl Text {
@@ -62,7 +62,7 @@ impl std::ops::Deref for Text {
 }
 
 /// What the fronts say of a request. Never put a secret here, or an unverified credential.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Names {
     /// The HTTP method, until the operation is known.
     pub(crate) operation: Text,
@@ -74,7 +74,7 @@ pub(crate) struct Names {
     pub(crate) key: Text,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(in crate::observe) struct Draft {
     pub(crate) id: Text,
     pub(crate) api: &'static str,
