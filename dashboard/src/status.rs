@@ -17,6 +17,21 @@ pub struct Assessment {
     /// What `health` and `advice` derive from, the most severe first.
     #[serde(default)]
     pub findings: Vec<Finding>,
+    /// The requests to all responding nodes in each minute of the last hour, oldest first.
+    #[serde(default)]
+    pub traffic: Vec<Rate>,
+}
+
+/// The requests of one minute, over all APIs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Rate {
+    /// The minute's start, in seconds since 1970.
+    pub time: i64,
+    /// Requests a second.
+    pub requests: f64,
+    /// Responses with a 5xx status a second.
+    pub errors: f64,
 }
 
 /// One problem and its remedy.
@@ -49,6 +64,77 @@ pub struct Disk {
     pub size_bytes: u64,
     /// Their free space.
     pub available_bytes: u64,
+    /// The device class, if one is assigned.
+    #[serde(default)]
+    pub class: Option<String>,
+    /// The partition replicas that belong on it.
+    #[serde(default)]
+    pub partitions: u64,
+    /// Those that wait for backfill.
+    #[serde(default)]
+    pub missing_partitions: u64,
+}
+
+/// An entry of `GET /capacity`: the raw space of a device class, or of a store without classes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Pool {
+    /// The device class.
+    pub class: Option<String>,
+    /// Whether all its devices are up. The sizes count only those that are.
+    pub is_complete: bool,
+    /// The size of the file systems.
+    pub size_bytes: u64,
+    /// Their free space.
+    pub available_bytes: u64,
+    /// What can be added until the fullest disk has only its reserve left.
+    pub writable_bytes: u64,
+    /// The time in seconds since 1970 and the used bytes, for up to 30 days, oldest first.
+    pub history: Vec<(i64, u64)>,
+    /// `None` while a device is down, and with less than an hour of history.
+    pub growth: Option<Growth>,
+}
+
+/// How the used space of a [`Pool`] has changed recently.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Growth {
+    /// The length of the period, which is at most a week.
+    pub measured_seconds: u64,
+    /// Negative if space was freed.
+    pub bytes_per_day: i64,
+    /// At this rate. `None` if it does not grow.
+    pub seconds_until_full: Option<u64>,
+}
+
+/// The response to `POST /checkpoints`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Checkpoint {
+    /// How many users, images and so on it has. `None` if it is still being written.
+    pub contents: Option<String>,
+    /// Chunks that it lacks, because the cloud itself has lost them.
+    pub missing_chunks: u64,
+    /// The number of resources that a restore would lose, apart from buckets.
+    pub uncovered_count: u64,
+    /// The first of those, each with the reason.
+    pub uncovered: Vec<String>,
+}
+
+/// `GET /hosts/NAME/drain`: the latest drain that the responding node has started.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Drain {
+    /// Whether servers are still being moved.
+    pub is_running: bool,
+    /// What has happened last.
+    pub last_event: Option<String>,
+    /// The number of servers that have left, once it has ended.
+    pub moved: u64,
+    /// The name of each server that has stayed, and why.
+    pub remaining: Vec<(String, String)>,
+    /// Why it has ended early.
+    pub error: Option<String>,
 }
 
 /// An entry of `GET /keys`: a `[[user]]` of the node's configuration, without the secret.

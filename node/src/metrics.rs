@@ -20,6 +20,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::json;
 use tokio::sync::watch;
 
+use crate::admin::traffic::History;
 use crate::checkpoint::scheduler::Checkpoints;
 use crate::clock::Timekeeper;
 use crate::config::roles::{Role, Roles};
@@ -76,6 +77,7 @@ pub struct Sources {
     pub lifecycle: Lifecycle,
     pub health: Monitor,
     pub observer: Arc<Observer>,
+    pub traffic: Arc<History>,
     pub reloader: Reloader,
     pub root_key: Arc<RootKey>,
     pub time: Arc<Timekeeper>,

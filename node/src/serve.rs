@@ -122,6 +122,7 @@ impl Process<'_> {
             lifecycle: Lifecycle::new(settings, folder, store.clone()),
             health: Monitor::new(settings, folder, transport.tls.clone()),
             checkpoints: Default::default(),
+            traffic: Arc::default(),
             reloader: Reloader::new(settings, log.clone())?,
             root_key: RootKey::open(settings)?,
         });
@@ -145,6 +146,7 @@ impl Process<'_> {
         let applier = bootstrap.applier(settings, proxy.is_some().then(|| outbound.front.clone()))?;
 
         let (stop, stopped) = watch::channel(false);
+        tokio::spawn(sources.traffic.clone().record(sources.recorder.clone(), stopped.clone()));
         let serving = member.map(|member| member.serve(store.clone(), &sources.witness, stopped));
         let member = OptionFuture::from(serving).await.transpose()?;
         let server = Server {

@@ -1,8 +1,10 @@
-//! The admin API: the health of the store, for cloud administrators.
+//! The admin API: the health of the store and a few operator commands, for cloud administrators.
 
+mod actions;
+mod capacity;
 mod nodes;
 pub mod signed;
-mod traffic;
+pub mod traffic;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,39 +12,53 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::{Json, Router};
-use kodiak_dashboard::status::{Assessment, ConfiguredKey, FailedJob, Status};
+use kodiak_dashboard::status::{Assessment, ConfiguredKey, FailedJob, Pool, Status};
 use kodiak_service::context::Gate;
 use kodiak_service::frame::{Frame, framed};
 use kodiak_service::policy::Policy;
-use kodiak_service::queue::Queue;
 use kodiak_service::{Error, Result, Routes};
 
+use self::actions::ControlPlane;
+use self::capacity::Capacity;
 use crate::config::settings::Settings;
 use crate::control_plane::wiring::Wiring;
+use crate::health::Summary;
 use crate::metrics::Sources;
 
 /// What the API's paths begin with.
 pub const PREFIX: &str = "/admin/v1";
-const POLICY: &str = r#"cloud_admin = "role:admin and (system_scope:all or is_admin_project:True)""#;
+/// The audit trail names a change by its rule, so the rules have the names of the commands' entries.
+const POLICY: &str = r#"
+cloud_admin = "role:admin and (system_scope:all or is_admin_project:True)"
+RetryJobs = "rule:cloud_admin"
+CreateCheckpoint = "rule:cloud_admin"
+BeginDrainHost = "rule:cloud_admin"
+"#;
+const MAX_BODY: usize = 1024;
 const MAX_FAILED_JOBS: u32 = 50;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Admin {
     settings: Settings,
     sources: Arc<Sources>,
-    queue: Option<Queue>,
-    traffic: Arc<traffic::History>,
+    control_plane: Option<Arc<ControlPlane>>,
+    capacity: Arc<Capacity>,
 }
 
-/// Starts sampling the traffic, and returns the API's router.
+/// Starts sampling the used space, and returns the API's router.
 pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
-    let (sources, traffic) = (wiring.sources.clone(), Arc::new(traffic::History::default()));
-    wiring.tasks.spawn(traffic.clone().record(sources.recorder.clone(), wiring.stopped.clone()));
+    let capacity = Capacity::open(wiring.settings);
+    wiring.tasks.spawn(capacity.clone().record(wiring.sources.clone(), wiring.stopped.clone()));
+    let control_plane = ControlPlane::new(
+        wiring.control.database.clone(),
+        wiring.control.queue.clone(),
+        wiring.stopped.clone(),
+    );
     let admin = Admin {
         settings: wiring.settings.clone(),
-        sources,
-        queue: Some(wiring.control.queue.clone()),
-        traffic,
+        sources: wiring.sources.clone(),
+        control_plane: Some(control_plane),
+        capacity,
     };
     let policy = Arc::new(Policy::new(POLICY, &BTreeMap::new())?);
     let gate = Gate { service: "admin", verifier: wiring.verifier.clone(), policy };
@@ -50,19 +66,32 @@ pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
         .get("/admin/v1/status", "cloud_admin", status)
         .get("/admin/v1/health", "cloud_admin", assess)
         .get("/admin/v1/keys", "cloud_admin", keys)
+        .get("/admin/v1/capacity", "cloud_admin", pools)
+        .post("/admin/v1/jobs/{id}/retry", "RetryJobs", actions::retry_job)
+        .post("/admin/v1/checkpoints", "CreateCheckpoint", actions::create_checkpoint)
+        .get("/admin/v1/hosts/{name}/drain", "cloud_admin", actions::show_drain)
+        .post("/admin/v1/hosts/{name}/drain", "BeginDrainHost", actions::start_drain)
         .into_router(Arc::new(admin), gate);
     let errors = kodiak_service::error::keystone;
     Ok(framed(
         router,
-        Frame { api: "admin", errors, public_url: None, body_limit: 0, time_limit: REQUEST_TIMEOUT },
+        Frame { api: "admin", errors, public_url: None, body_limit: MAX_BODY, time_limit: REQUEST_TIMEOUT },
     ))
 }
 
+async fn summary(sources: Arc<Sources>) -> Result<Arc<Summary>> {
+    let assessed = tokio::task::spawn_blocking(move || sources.health.assess()).await;
+    assessed.map_err(Error::internal)?.map_err(|error| Error::internal(format!("{error:#}")))
+}
+
 async fn assess(State(admin): State<Arc<Admin>>) -> Result<Json<Assessment>> {
-    let assessed = tokio::task::spawn_blocking(move || admin.sources.health.assess()).await;
-    let summary =
-        assessed.map_err(Error::internal)?.map_err(|error| Error::internal(format!("{error:#}")))?;
+    let summary = summary(admin.sources.clone()).await?;
     Ok(Json(Assessment::from(&*summary)))
+}
+
+async fn pools(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<Pool>>> {
+    let summary = summary(admin.sources.clone()).await?;
+    Ok(Json(admin.capacity.describe(&summary.pools)))
 }
 
 async fn keys(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<ConfiguredKey>>> {
@@ -85,8 +114,8 @@ async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>> {
     let store = tokio::task::spawn_blocking(move || nodes::inspect(&inspected.settings, &inspected.sources));
     let store =
         store.await.map_err(Error::internal)?.map_err(|error| Error::internal(format!("{error:#}")))?;
-    let failed = match &admin.queue {
-        Some(queue) => queue.dead_letters(MAX_FAILED_JOBS).await?,
+    let failed = match &admin.control_plane {
+        Some(control_plane) => control_plane.queue.dead_letters(MAX_FAILED_JOBS).await?,
         None => Vec::new(),
     };
     let failed = failed.into_iter().map(|job| FailedJob {
@@ -100,6 +129,6 @@ async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>> {
         nodes: store.nodes,
         rings: store.rings,
         failed_jobs: failed.collect(),
-        traffic: admin.traffic.samples(),
+        traffic: admin.sources.traffic.samples(),
     }))
 }

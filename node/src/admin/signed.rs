@@ -12,17 +12,23 @@ use kodiak_proxy::s3::S3Front;
 use kodiak_service::frame::{Frame, framed};
 use kodiak_service::{Error, Result};
 
-pub use super::traffic::History;
-use super::{Admin, REQUEST_TIMEOUT, assess, keys, status};
+pub use super::capacity::Capacity;
+use super::{Admin, REQUEST_TIMEOUT, assess, keys, pools, status};
 use crate::config::settings::Settings;
 use crate::metrics::Sources;
 
-pub fn router(settings: &Settings, sources: Arc<Sources>, traffic: Arc<History>, s3: Arc<S3Front>) -> Router {
-    let admin = Admin { settings: settings.clone(), sources, queue: None, traffic };
+pub fn router(
+    settings: &Settings,
+    sources: Arc<Sources>,
+    capacity: Arc<Capacity>,
+    s3: Arc<S3Front>,
+) -> Router {
+    let admin = Admin { settings: settings.clone(), sources, control_plane: None, capacity };
     let router = Router::new()
         .route("/admin/v1/status", get(status))
         .route("/admin/v1/health", get(assess))
         .route("/admin/v1/keys", get(keys))
+        .route("/admin/v1/capacity", get(pools))
         .layer(middleware::from_fn_with_state(s3, authorize))
         .with_state(Arc::new(admin));
     let errors = kodiak_service::error::keystone;

@@ -1,10 +1,10 @@
 //! Request rate and latency of the last hour, sampled from the metric `kodiak_request_seconds`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kodiak_dashboard::status::Sample;
+use kodiak_dashboard::status::{Rate, Sample};
 use metrics_exporter_prometheus::PrometheusHandle;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -22,6 +22,21 @@ impl History {
         self.0.lock().iter().copied().collect()
     }
 
+    /// The mean of each minute's samples. Unlike the samples, the minutes of different nodes line up.
+    pub fn by_minute(&self) -> Vec<Rate> {
+        let minute = |sample: &Sample| sample.time - sample.time.rem_euclid(60);
+        let mean = |samples: &[Sample]| {
+            let mut rate = Rate::default();
+            for sample in samples {
+                rate.time = minute(sample);
+                rate.requests += sample.requests / samples.len() as f64;
+                rate.errors += sample.errors / samples.len() as f64;
+            }
+            rate
+        };
+        self.samples().chunk_by(|one, next| minute(one) == minute(next)).map(mean).collect()
+    }
+
     pub async fn record(self: Arc<Self>, recorder: PrometheusHandle, mut stopped: watch::Receiver<bool>) {
         let (mut before, mut since) = (Totals::default(), Instant::now());
         while tokio::time::timeout(INTERVAL, stopped.wait_for(|stop| *stop)).await.is_err() {
@@ -36,6 +51,18 @@ impl History {
             samples.push_back(sample);
         }
     }
+}
+
+/// Adds up the rates of several nodes, oldest first.
+pub fn sum_rates<'a>(rates: impl Iterator<Item = &'a Rate>) -> Vec<Rate> {
+    let mut sums: BTreeMap<i64, Rate> = BTreeMap::new();
+    for rate in rates {
+        let sum = sums.entry(rate.time).or_default();
+        sum.time = rate.time;
+        sum.requests += rate.requests;
+        sum.errors += rate.errors;
+    }
+    sums.into_values().collect()
 }
 
 /// Requests since the process started.
@@ -93,6 +120,19 @@ impl Totals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn nodes_that_sample_at_different_moments_add_up_by_minute() {
+        let node = |samples: &[(i64, f64)]| {
+            let sample =
+                |&(time, requests): &(i64, f64)| Sample { time, requests, errors: 1.0, p50: 0.0, p99: 0.0 };
+            History(Mutex::new(samples.iter().map(sample).collect())).by_minute()
+        };
+        let rates = [node(&[(41, 10.0), (51, 30.0), (61, 5.0)]), node(&[(57, 100.0), (67, 1.0)])].concat();
+
+        let sums = sum_rates(rates.iter()).into_iter().map(|sum| (sum.time, sum.requests, sum.errors));
+        assert_eq!(Vec::from_iter(sums), [(0, 120.0, 2.0), (60, 6.0, 2.0)]);
+    }
 
     #[test]
     fn a_sample_covers_only_its_own_interval() {

@@ -8,7 +8,7 @@ use kodiak_storage_api::Placement;
 use super::{Code, Finding, Node};
 
 /// A failed device, and a node that is down, each get an entry of their own.
-pub fn of(node: &Node) -> Vec<Disk> {
+pub fn of(placement: &Placement, node: &Node) -> Vec<Disk> {
     let new = |problem: Option<&str>| {
         let mut disk = Disk::default();
         disk.node.clone_from(&node.name);
@@ -19,6 +19,7 @@ pub fn of(node: &Node) -> Vec<Disk> {
         Ok(status) => (&status.devices, &status.report),
         Err(problem) => return vec![new(Some(problem))],
     };
+    let classes = crate::classes::assigned(placement);
     let (mut disks, mut file_systems) = (BTreeMap::new(), HashSet::new());
     for device in devices {
         let name = &device.name;
@@ -26,6 +27,13 @@ pub fn of(node: &Node) -> Vec<Disk> {
         let id = report.disks.get(name).filter(|_| !device.failed).ok_or(name);
         let disk = disks.entry(id).or_insert_with(|| new(problem));
         disk.devices.push(name.clone());
+        disk.class = classes.get(&(node.name.as_str(), name.as_str())).map(|class| (*class).to_owned());
+        if !device.failed {
+            let holdings = node.holdings().iter().filter(|holding| holding.device == *name);
+            let held: usize = holdings.map(|holding| holding.whole.len() + holding.lacking.len()).sum();
+            disk.partitions += held.max(device.missing) as u64;
+            disk.missing_partitions += device.missing as u64;
+        }
         if !device.failed && file_systems.insert(report.file_systems.get(name).ok_or(name)) {
             disk.size_bytes += device.total;
             disk.available_bytes += device.available;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use kodiak_dashboard::status::Rate;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -36,6 +37,7 @@ pub struct Facts {
     pub(super) cloud: Option<Result<Cloud, String>>,
     /// The cloud has a database, which this node does not use.
     pub(super) has_remote_database: bool,
+    pub(super) traffic: Vec<Rate>,
 }
 
 impl Sources {
@@ -64,6 +66,7 @@ impl Sources {
             findings: vec![unknown("its settings and certificates", error.to_string())],
             ..Facts::default()
         });
+        facts.traffic = self.traffic.by_minute();
         facts.findings.extend(self.reloader.finding().into_iter().chain(self.root_key.finding()));
         facts.findings.extend(overload::finding(
             kodiak_proxy::overload::last_refusal(),

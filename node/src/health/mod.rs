@@ -13,6 +13,7 @@ pub mod margin;
 mod monitor;
 pub(crate) mod moves;
 mod overload;
+mod pools;
 mod replicas;
 pub mod stop;
 mod summary;

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use anyhow::Result;
 use kodiak_cluster::message::DeviceRoom;
-use kodiak_dashboard::status::Disk;
+use kodiak_dashboard::status::{Disk, Pool, Rate};
 use kodiak_storage_api::{Placement, Policy, Protection};
 use serde::Serialize;
 
@@ -18,7 +18,8 @@ use super::facts::Gathered;
 use super::finding::Severity;
 use super::margin::{Margin, Margins, margins};
 use super::moves::{self, Move};
-use super::{Code, Finding, Node, Transfers, agreement, cloud, disks};
+use super::{Code, Finding, Node, Transfers, agreement, cloud, disks, pools};
+use crate::admin::traffic::sum_rates;
 use crate::checkpoint::scheduler::CheckpointState;
 use crate::config::settings::Settings;
 use crate::layout::{PolicyLayout, Shortfall, count};
@@ -118,6 +119,10 @@ pub struct Summary {
     advice: Vec<String>,
     #[serde(skip)]
     disks: Vec<Disk>,
+    #[serde(skip)]
+    pub(crate) pools: Vec<Pool>,
+    #[serde(skip)]
+    traffic: Vec<Rate>,
 }
 
 fn used_percent(size: u64, available: u64) -> u64 {
@@ -164,7 +169,9 @@ impl Summary {
             needs_recovery_kit: reminder.is_some(),
             findings: Vec::new(),
             advice: Vec::new(),
-            disks: nodes.iter().flat_map(disks::of).collect(),
+            disks: nodes.iter().flat_map(|node| disks::of(placement, node)).collect(),
+            pools: pools::of(placement, nodes),
+            traffic: Vec::new(),
         };
 
         nodes.iter().for_each(|node| summary.add_node(node, max_used));
@@ -282,6 +289,7 @@ impl Summary {
         if has_gaps || of_cloud.iter().any(cloud::removes_margin) {
             remove(&mut self.may_fail);
         }
+        self.traffic = sum_rates(facts.values().flat_map(|facts| &facts.traffic));
         self.findings.extend(findings);
         self.findings.extend(of_cloud);
         self.findings.extend(agreement::differences(&facts));

@@ -9,13 +9,13 @@ use axum::routing::any_service;
 use kodiak_dashboard::{KeyLogins, Node, Upstream};
 use kodiak_listener::Listener;
 use kodiak_service::serve::{self, ServerSettings};
-use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::watch;
 
 use super::backend::Backend;
 use crate::admin::{self, signed};
 use crate::config::public_name::{local, published};
 use crate::control_plane::services::Environment;
+use crate::metrics::Sources;
 use crate::object_plane::placement::key_bytes;
 use crate::object_plane::proxy::Proxy;
 
@@ -27,8 +27,8 @@ pub struct KeyDashboard {
     listener: Listener,
     router: Router,
     server: ServerSettings,
-    traffic: Arc<signed::History>,
-    recorder: PrometheusHandle,
+    capacity: Arc<signed::Capacity>,
+    sources: Arc<Sources>,
 }
 
 impl KeyDashboard {
@@ -57,17 +57,17 @@ impl KeyDashboard {
         node.key_logins =
             Some(Arc::new(KeyLogins::new(backend, &key_bytes(settings)?, local_url, public_url)));
 
-        let traffic = Arc::new(signed::History::default());
-        let admin_api = signed::router(settings, sources.clone(), traffic.clone(), proxy.s3.clone());
+        let capacity = signed::Capacity::open(settings);
+        let admin_api = signed::router(settings, sources.clone(), capacity.clone(), proxy.s3.clone());
         let pages = kodiak_dashboard::node_router(own, upstream, node).map_err(anyhow::Error::msg)?;
         let router = pages.route(&format!("{}/{{*path}}", admin::PREFIX), any_service(admin_api));
         let router = sources.close_when_stopping(router);
-        Ok(KeyDashboard { listener, router, server, traffic, recorder: sources.recorder.clone() })
+        Ok(KeyDashboard { listener, router, server, capacity, sources: sources.clone() })
     }
 
     /// Serves until `stopped` changes, and then tells the proxy when to stop.
     pub async fn serve(self, mut stopped: watch::Receiver<bool>, stop_proxy: &watch::Sender<bool>) {
-        tokio::spawn(self.traffic.record(self.recorder, stopped.clone()));
+        tokio::spawn(self.capacity.record(self.sources, stopped.clone()));
         let serving = serve::run_on(self.listener, self.router, &self.server, stopped.clone());
         let deadline = async {
             let _ = stopped.changed().await;

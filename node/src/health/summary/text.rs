@@ -124,6 +124,7 @@ impl From<&Summary> for Assessment {
         assessment.advice.clone_from(&summary.advice);
         assessment.findings = summary.findings.iter().cloned().map(Into::into).collect();
         assessment.disks.clone_from(&summary.disks);
+        assessment.traffic.clone_from(&summary.traffic);
         assessment
     }
 }

@@ -1,0 +1,53 @@
+//! The space of each group of devices that fills up on its own: a device class, or the whole store.
+
+use std::collections::{BTreeMap, HashSet};
+
+use kodiak_dashboard::status::Pool;
+use kodiak_storage_api::Placement;
+
+use super::Node;
+use crate::classes;
+
+/// Leaves out the devices that get no data.
+pub fn of(placement: &Placement, nodes: &[Node]) -> Vec<Pool> {
+    let assigned = classes::assigned(placement);
+    let mut members: BTreeMap<Option<&str>, HashSet<(&str, &str)>> = BTreeMap::new();
+    for device in placement.rings().flat_map(|ring| ring.devices()) {
+        let key = (device.node.as_str(), device.name.as_str());
+        members.entry(assigned.get(&key).copied()).or_default().insert(key);
+    }
+
+    members.retain(|class, _| classes::is_used(placement, *class));
+    members.iter().map(|(class, devices)| measure(*class, devices, nodes)).collect()
+}
+
+fn measure(class: Option<&str>, members: &HashSet<(&str, &str)>, nodes: &[Node]) -> Pool {
+    let mut pool = Pool::default();
+    pool.class = class.map(str::to_owned);
+    let mut working = 0;
+    let mut smallest_spare_share: f64 = 1.0;
+
+    for node in nodes {
+        let Ok(status) = &node.status else { continue };
+        let mut file_systems = HashSet::new();
+        for device in &status.devices {
+            if device.failed || !members.contains(&(node.name.as_str(), device.name.as_str())) {
+                continue;
+            }
+            working += 1;
+            if !file_systems.insert(status.report.file_systems.get(&device.name).ok_or(&device.name)) {
+                continue;
+            }
+
+            pool.size_bytes += device.total;
+            pool.available_bytes += device.available;
+            let spare = status.report.spare_bytes.get(&device.name).copied().unwrap_or(device.available);
+            smallest_spare_share = smallest_spare_share.min(spare as f64 / device.total.max(1) as f64);
+        }
+    }
+
+    pool.is_complete = working == members.len();
+    // Devices get data in proportion to their size, so the fullest one reaches its reserve first.
+    pool.writable_bytes = (pool.size_bytes as f64 * smallest_spare_share) as u64;
+    pool
+}
