@@ -5,6 +5,7 @@ import { command } from "./command.js";
 import { Failure, find, localizeTimes, on, request, showError, toast } from "./dom.js";
 import { refresh, visit } from "./navigate.js";
 import { rewind } from "./rewind.js";
+import { fillPickers, readPickers } from "./time.js";
 import { uploadTo } from "./upload.js";
 
 /** @typedef {import("./batch.js").Job} Job */
@@ -96,6 +97,7 @@ function update(form, changed) {
     field.toggleAttribute("hidden", isHidden);
     for (const control of field.querySelectorAll("[name]")) control.toggleAttribute("disabled", isHidden);
   }
+  if (changed) readPickers(form);
   showCommand(form);
 }
 
@@ -127,6 +129,7 @@ async function open(button) {
   form.setAttribute("action", url);
   selections.set(form, selected);
   localizeTimes(form);
+  fillPickers(form);
   update(form, null);
   dialog().showModal();
   // Without fields, the first control would be the command's copy button.

@@ -52,13 +52,15 @@ export async function visit(url, isNewEntry = true) {
   isNavigating = false;
   document.body.classList.remove("loading");
   if (!loaded?.shell || !loaded.isSameSession) return location.assign(url);
-  if (isNewEntry && loaded.url !== location.href) history.pushState(null, "", loaded.url);
+  const { hash } = new URL(url, location.href);
+  if (isNewEntry && loaded.url + hash !== location.href) history.pushState(null, "", loaded.url + hash);
   const sidebarScroll = find(".sidebar").scrollTop;
   const wasSearching = document.activeElement?.matches(".search input");
   document.title = loaded.page.title;
   find("#shell").replaceWith(loaded.shell);
   find(".sidebar").scrollTop = sidebarScroll;
   scrollTo(0, 0);
+  if (hash) document.getElementById(hash.slice(1))?.scrollIntoView();
   find(wasSearching && document.querySelector(".search") ? ".search input" : "#main").focus({ preventScroll: true });
   remember();
   schedule();
@@ -68,7 +70,7 @@ export async function visit(url, isNewEntry = true) {
 function isInUse(region) {
   const selection = getSelection();
   const hasSelection = selection && !selection.isCollapsed && region.contains(selection.anchorNode);
-  return hasSelection || region.querySelector(":popover-open, :active, [data-key]:checked") !== null;
+  return hasSelection || region.querySelector(":popover-open, :active, [data-key]:checked, details[open]") !== null;
 }
 
 /**
@@ -117,8 +119,9 @@ export async function refresh(isPoll = false) {
 }
 
 export function startNavigation() {
-  if (!location.pathname.startsWith("/p/")) history.replaceState(null, "", scoped(location.pathname + location.search));
-  on("click", "a[href]:not([download], [target], .skip)", (link, event) => {
+  const { pathname, search, hash } = location;
+  if (!pathname.startsWith("/p/")) history.replaceState(null, "", scoped(pathname + search + hash));
+  on("click", 'a[href]:not([download], [target], .skip, .prose [href^="http"])', (link, event) => {
     if (event.button !== 0 || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
     event.preventDefault();
     return visit(link.getAttribute("href") ?? "/");
@@ -131,7 +134,7 @@ export function startNavigation() {
     url.searchParams.set("q", /** @type {HTMLInputElement} */ (find("input", form)).value);
     return visit(url.href);
   });
-  addEventListener("popstate", () => location.hash || visit(location.href, false));
+  addEventListener("popstate", () => location.hash === "#main" || visit(location.href, false));
   document.addEventListener("visibilitychange", () => refresh(true));
   localizeTimes(document);
   remember();

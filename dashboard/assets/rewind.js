@@ -3,6 +3,7 @@
 import { find, instantiate, json, request, toast } from "./dom.js";
 import { refresh } from "./navigate.js";
 import { Card, message } from "./progress.js";
+import { exactTime } from "./time.js";
 
 /** @typedef {{key: string, action: "restore" | "delete" | "skip", reason?: string}} Change */
 /** @typedef {{changes: Change[], marker: string | null, started: number, versions_expire: boolean}} Outcome */
@@ -33,6 +34,9 @@ async function* steps(url, { signal }, step) {
 async function review(url, card) {
   const [plan, counts] = [instantiate("rewind"), { restore: 0, delete: 0, skip: 0 }];
   let started = 0;
+  const heading = find("[data-text]", plan);
+  const time = exactTime(new URL(url, location.href).searchParams.get("to") ?? "");
+  heading.textContent = (heading.dataset.text ?? "").replace("{}", time);
   card.element.append(plan);
   try {
     for await (const outcome of steps(url, card, { dry_run: true })) {

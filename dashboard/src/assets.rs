@@ -25,6 +25,7 @@ const ASSETS: &[Asset] = assets![
     "base.css",
     "layout.css",
     "components.css",
+    "operator.css",
     "icons.svg",
     "logo.svg",
     "main.js",
@@ -35,6 +36,7 @@ const ASSETS: &[Asset] = assets![
     "upload.js",
     "progress.js",
     "rewind.js",
+    "time.js",
     "ova.js",
     "batch.js",
     "search.js"

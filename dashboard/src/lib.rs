@@ -9,6 +9,7 @@
 //! - `pages` has one file for each resource. Most are a `resource::Kind`: a table of API paths, columns and actions.
 //! - `api` calls the services.
 //! - `ui` has the components that every page is built from, and `i18n` translates their text.
+//! - `manual` renders the manual's Markdown.
 
 mod api;
 mod assets;
@@ -16,6 +17,7 @@ mod context;
 mod error;
 mod i18n;
 mod key_logins;
+mod manual;
 mod names;
 mod navigation;
 mod node;
@@ -29,7 +31,9 @@ pub mod status;
 mod ui;
 
 pub use key_logins::{KeyBackend, KeyHolder, KeyLogins};
+pub use manual::install_manual;
 pub use node::Node;
+pub use pages::audit::audit_sentence;
 pub use server::{Upstream, https_router, node_router, router};
 pub use session::{SsoProvider, SsoSettings};
 pub use settings::Settings;

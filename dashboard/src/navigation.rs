@@ -26,8 +26,14 @@ pub fn sections(cx: &Context) -> Vec<Section> {
     };
     let section =
         |title, links: Vec<Option<Link>>| Section { title, links: links.into_iter().flatten().collect() };
+    let overview = match cx.key() {
+        Some(_) => {
+            page(Service::Admin, t("Overview"), "overview", "overview").filter(|_| cx.session.is_admin)
+        }
+        None => page(Service::Identity, t("Overview"), "", "overview"),
+    };
     let mut sections = vec![
-        section(None, vec![page(Service::Identity, t("Overview"), "", "overview")]),
+        section(None, vec![overview]),
         section(
             Some(t("Compute")),
             vec![of(&servers::SERVERS), of(&images::IMAGES), of(&keypairs::KEYPAIRS)],
@@ -66,6 +72,7 @@ pub fn sections(cx: &Context) -> Vec<Section> {
             Some(t("Administration")),
             vec![
                 page(Service::Admin, t("Health"), "health", "health"),
+                page(Service::S3, t("Activity"), "activity", "activity"),
                 of(&projects::PROJECTS),
                 of(&users::USERS),
                 of(&groups::GROUPS),

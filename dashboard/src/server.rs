@@ -19,8 +19,8 @@ use crate::error::{Error, Result};
 use crate::i18n::{LANGUAGE, Language, t};
 use crate::node::{CONSOLE, Node};
 use crate::pages::{
-    access, archive, audit, batch, buckets, declared, health, images, launch, login, multipart, objects,
-    overview, rewind, search, servers, topology, transfer,
+    access, activity, archive, audit, batch, buckets, declared, health, images, launch, login, manual,
+    multipart, objects, overview, rewind, search, servers, topology, transfer,
 };
 use crate::resource::{self, Handler, handler};
 use crate::session::Sessions;
@@ -63,6 +63,7 @@ pub struct App {
     pub client: reqwest::Client,
     pub sessions: Sessions,
     pub launches: launch::pending::Launches,
+    pub usage: activity::usage::Cache,
     pub cookie_name: String,
     public_origin: Option<String>,
 }
@@ -120,6 +121,7 @@ pub fn node_router(settings: Settings, upstream: Upstream, node: Node) -> Result
         client,
         sessions: Sessions::default(),
         launches: Default::default(),
+        usage: Default::default(),
         cookie_name,
         public_origin,
     });
@@ -165,6 +167,11 @@ fn project_routes(app: &App) -> Router<Arc<App>> {
         .route("/audit", page(handler!(audit::page)))
         .route("/audit/export", get(audit::export))
         .route("/health", page(handler!(health::page)))
+        .route("/overview", page(handler!(overview::store_page)))
+        .route("/activity", page(handler!(activity::page)))
+        .route("/manual", page(handler!(manual::page)))
+        .route("/manual/{*file}", page(handler!(manual::page)))
+        .route("/manual/images/{name}", get(manual::image))
         .route("/forms/{kind}/{action}", get(open_form).post(submit_form).put(preview_command))
 }
 

@@ -18,6 +18,9 @@ use std::sync::LazyLock;
 static LONG_VERSION: LazyLock<String> =
     LazyLock::new(|| format!("{} ({})", process::version(), env!("KODIAK_BUILD_COMMIT")));
 
+/// The dashboard serves it, so that its procedures can be read without the internet.
+static MANUAL: include_dir::Dir<'static> = include_dir::include_dir!("$CARGO_MANIFEST_DIR/../docs");
+
 const EXAMPLES: &str = "Examples:
   kodiak up                          start a local node in the foreground
   kodiak up --data /srv/kodiak -d    start in the background, with another data directory
@@ -165,6 +168,7 @@ fn main() -> std::process::ExitCode {
         }
         error.exit()
     });
+    kodiak_dashboard::install_manual(|path| MANUAL.get_file(path).map(include_dir::File::contents));
     let done = match arguments.command {
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),

@@ -12,6 +12,11 @@ COUNT = """
     addEventListener("pointerdown", (event) => event.target.closest(".login") || count("clicks"), true);
     addEventListener("submit", (event) => event.target.closest("dialog") && count("forms"), true);
 """
+#: What is cut off, or needs sideways scrolling.
+CLIPPED = """() => [...document.querySelectorAll("html, .scroll, .prose, th, td")]
+    .filter((it) => it.clientWidth > 0 && it.scrollWidth > it.clientWidth + 1)
+    .map((it) => `${it.tagName} needs ${it.scrollWidth} of ${it.clientWidth} px: ${it.textContent.trim().slice(0, 80)}`)
+"""
 expect.set_options(timeout=30_000)
 
 
@@ -152,9 +157,18 @@ class Dashboard:
         """Waits until all long operations have succeeded."""
         expect(self.page.locator(".upload")).to_have_count(0)
 
+    def check_fit(self):
+        """Checks that no table is clipped on a phone or a small laptop."""
+        size = self.page.viewport_size
+        for width in (390, 1366):
+            self.page.set_viewport_size({"width": width, "height": size["height"]})
+            assert self.page.evaluate(CLIPPED) == [], width
+        self.page.set_viewport_size(size)
+
     def check(self, name):
-        """Checks the page for injected markup and, in both colour schemes, for accessibility."""
+        """Checks the page for injected markup, for clipping and, in both colour schemes, for accessibility."""
         assert self.page.locator("xss").count() == 0
+        self.check_fit()
         if not self.page.evaluate("'axe' in window"):
             self.page.evaluate(AXE)
         for scheme, options in (("dark", {"runOnly": ["color-contrast"]}), ("light", {})):

@@ -146,7 +146,8 @@ def assert_says_what_status_says(ui):
         return re.sub(r"\d+%|[\d.]+ \w+ free|`|^- |^Next:|\[docs/\S+", "", text, flags=re.MULTILINE).split()
 
     def shown():
-        return "\n".join(ui.main.locator(".report > *, .advice p").all_text_contents())
+        parts = [ui.main.locator(selector).all_text_contents() for selector in (".report > *", ".advice .message")]
+        return "\n".join(parts[0] + parts[1])
 
     until(lambda: words(shown()) == words(kodiak_status(ui.cloud)), f"kodiak status to say {shown()}")
 
@@ -156,7 +157,7 @@ def test_the_health_page_shows_devices_rings_and_traffic(cloud, log_in):
     until(lambda: any(it["requests"] > 0 for it in status(cloud, cloud.admin.token).json()["traffic"]), "a sample")
     ui.section("Health")
     expect(ui.page.locator(".title .badge")).to_have_text(kodiak_status(cloud).split()[1].strip(":").title())
-    expect(ui.main.get_by_role("region", name="Disks").locator("tbody tr")).to_have_text([re.compile("d1, d2, d3")])
+    expect(ui.main.locator(".node .disk")).to_have_text([re.compile("d1, d2, d3")])
     assert_says_what_status_says(ui)
     assert ui.main.locator("polyline").last.get_attribute("points")
     ui.check("health")
@@ -174,10 +175,13 @@ def test_the_health_page_shows_a_lost_device(start_cloud, open_browser):
     ui.section("Health")
     expect(ui.page.locator(".title .badge")).to_have_text("Critical")
     assert_says_what_status_says(ui)
-    expect(ui.row("d2").first).to_contain_text("Error")
+    expect(ui.main.locator(".disk", has_text="d2").locator(".badge")).to_have_text("Failed")
     ui.check("health-failed")
-    ui.main.get_by_role("link", name="A device has failed").click()
-    expect(ui.main.locator(".procedure")).to_contain_text("See A disk failed (docs/recovery.md#a-disk-failed).")
+    finding = ui.main.locator(".advice > li", has_text="A device has failed")
+    expect(finding.locator(".procedure code")).to_have_text("kodiak device replace DEVICE PATH")
+    finding.get_by_role("link", name="A device has failed").click()
+    ui.at("Health findings")
+    expect(ui.main.get_by_role("heading", name="device-failed")).to_be_in_viewport()
     ui.check("health-procedure")
 
 
@@ -218,12 +222,24 @@ def test_only_cloud_administrators_use_the_admin_api(cloud):
         "no token": (None, 401),
     }
     for who, (token, expected) in tokens.items():
-        for route in ("status", "health", "keys"):
+        for route in ("status", "health", "keys", "capacity"):
             assert status(cloud, token, route).status_code == expected, (who, route)
+        # An administrator gets as far as the missing job, host or configuration.
+        for method, route, if_admitted in [
+            ("POST", "jobs/none/retry", 404),
+            ("POST", "checkpoints", 409),
+            ("POST", "hosts/none/drain", 404),
+            ("GET", "hosts/none/drain", 404),
+        ]:
+            url, headers = f"{cloud.url}/admin/v1/{route}", {"X-Auth-Token": token}
+            response = requests.request(method, url, headers=headers, json={} if method == "POST" else None)
+            assert response.status_code == (if_admitted if expected == 200 else expected), (who, route)
 
 
 def test_members_get_no_administration(ui):
     expect(ui.page.locator(".sidebar")).not_to_contain_text("Administration")
-    for path in ("/health", "/users", "/projects", "/groups", "/hypervisors"):
+    expect(ui.main).not_to_contain_text("Largest buckets")
+    of_store = ["/health", "/overview", "/activity", "/activity?tab=failed"]
+    for path in (*of_store, "/users", "/projects", "/groups", "/hypervisors"):
         assert ui.goto(path).status == 403, path
     ui.check("denied")

@@ -52,6 +52,14 @@ ROUTES = [
     ("GET", "/audit", {}, 403),
     ("GET", "/audit/export", {}, 403),
     ("GET", "/health", {}, 403),
+    ("GET", "/health?tab=sites", {}, 403),
+    ("GET", "/overview", {}, 403),
+    ("GET", "/activity", {}, 403),
+    ("GET", "/activity?tab=failed", {}, 403),
+    ("GET", "/activity?tab=slow", {}, 403),
+    ("GET", "/manual", {}, 200),
+    ("GET", "/manual/{*file}", {}, 200),
+    ("GET", "/manual/images/{name}", {}, 200),
     ("GET", "/forms/{kind}/{action}?id={id}", {}, 403),
     ("PUT", "/forms/{kind}/{action}?id={id}", {"data": {"index": "a"}}, 403),
     ("POST", "/forms/{kind}/{action}?id={id}", {"data": {"index": "a"}}, 403),
@@ -110,6 +118,7 @@ def test_every_route_needs_a_login_and_the_permission(node, outsiders):
     root = Client(node).log_in(root_key(node))
     names = {name: root.ok("POST", f"/buckets/{bucket}/uploads?key=a").json() for name in ("upload", "aborted")}
     names |= {"id": bucket, "kind": "bucket-settings", "action": "website"}
+    names |= {"*file": "quotas.md", "name": "concepts.svg"}
     names["ticket"] = root.ok("POST", f"/buckets/{bucket}/zip", json=["f"]).json()
 
     refused = [Client(node).log_in(key) for key in outsiders]
@@ -171,7 +180,7 @@ def test_health_is_for_administrators_only(node):
         assert ('/health"' in client.ok("GET", "/").text) == (status == 200)
 
     url = node.endpoints()["dashboard"]
-    for path in ("/admin/v1/status", "/admin/v1/health", "/admin/v1/keys"):
+    for path in ("/admin/v1/status", "/admin/v1/health", "/admin/v1/keys", "/admin/v1/capacity"):
         assert Client(node).status("GET", path) == 401
         for key, status in (statuses | {Key(root_key(node).access, "wrong"): 401}).items():
             request = AWSRequest("GET", url + path)

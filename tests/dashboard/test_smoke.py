@@ -29,6 +29,7 @@ def test_the_printed_login_shows_the_printed_keys_buckets(start_cloud, open_brow
     for name in ui.page.locator(".sidebar a:not(.brand)").all_text_contents():
         ui.section(name)
         expect(ui.main.get_by_role("alert")).to_have_count(0)
+        ui.check_fit()
 
 
 def test_a_store_without_identity_has_a_login_by_key(new_node):

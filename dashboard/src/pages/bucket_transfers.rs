@@ -17,14 +17,20 @@ struct Transfers {
     replica: bool,
 }
 
+/// One import or replication.
 #[derive(Deserialize)]
-struct Report {
+pub struct Report {
+    pub account: String,
+    pub bucket: String,
     state: String,
     remote: Option<String>,
     remote_bucket: String,
     error: Option<String>,
+    warning: Option<String>,
     total: Option<Total>,
+    /// An import reports its verification here, in place of its copy.
     pass: Option<Pass>,
+    verification: Option<Pass>,
     backlog: u64,
     oldest_seconds: u64,
     failures: Vec<Problem>,
@@ -35,11 +41,16 @@ struct Total {
     versions: i64,
 }
 
-#[derive(Default, Deserialize)]
+#[derive(Deserialize)]
 struct Pass {
     done: bool,
     versions: u64,
+    problem_count: u64,
     problems: Vec<Problem>,
+    #[serde(default)]
+    left_out_count: u64,
+    #[serde(default)]
+    may_hide_keys: bool,
 }
 
 #[derive(Deserialize)]
@@ -63,40 +74,103 @@ pub async fn blocks(cx: &Context, bucket: &Id) -> Vec<Html> {
     };
     let text = t("This bucket is a read-only replica. An administrator can promote it.").into();
     let notice = replica.then(|| Html::of(&Notice { tone: Tone::Neutral, text }));
-    notice
-        .into_iter()
-        .chain(reports.into_iter().filter(|report| report.state != "finished").map(card))
-        .collect()
+    notice.into_iter().chain(reports.into_iter().filter(|report| !report.is_finished()).map(card)).collect()
+}
+
+impl Report {
+    pub fn is_replication(&self) -> bool {
+        self.state == "replicating"
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.state == "finished"
+    }
+
+    /// The source of an import, or the destination of a replication.
+    pub fn place(&self) -> String {
+        let remote = self.remote.as_ref().map(|remote| format!("{remote}/")).unwrap_or_default();
+        remote + &self.remote_bucket
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.backlog > 0 || self.pass.as_ref().is_some_and(|pass| !pass.done)
+    }
+
+    /// The pass whose problems stay until the operator acts. Replication retries those of its own passes.
+    fn checked_pass(&self) -> Option<&Pass> {
+        if self.is_replication() { self.verification.as_ref() } else { self.pass.as_ref() }
+    }
+
+    fn errors(&self) -> Vec<String> {
+        let found =
+            self.checked_pass().filter(|_| !self.is_finished()).into_iter().flat_map(|it| &it.problems);
+        let named = self.failures.iter().chain(found).take(MAX_NAMED);
+        self.error
+            .iter()
+            .cloned()
+            .chain(named.map(|Problem { key, reason }| format!("{key}: {reason}")))
+            .collect()
+    }
+
+    /// What the copy lacks or may lack, although nothing has failed.
+    fn caveats(&self) -> Vec<String> {
+        let mut caveats = Vec::from_iter(self.warning.clone());
+        let Some(pass) = self.checked_pass() else { return caveats };
+        if pass.may_hide_keys {
+            caveats.push(t("MinIO may have keys that it does not list. Run kodiak import scan.").into());
+        }
+        if pass.left_out_count > 0 {
+            let text = t("{} versions were left out, because they were deleted at the destination.");
+            caveats.push(text.with(count(pass.left_out_count)));
+        }
+        caveats
+    }
+
+    /// The errors, the caveats and the result of the last verification.
+    pub fn notes(&self) -> Vec<String> {
+        let verified =
+            self.verification.as_ref().filter(|_| self.is_replication()).map(|pass| match pass.done {
+                true => t("Differences in the last verification: {}").with(count(pass.problem_count)),
+                false => t("Versions verified so far: {}").with(count(pass.versions)),
+            });
+        self.errors().into_iter().chain(self.caveats()).chain(verified).collect()
+    }
+
+    pub fn status(&self) -> Badge {
+        match self.state.as_str() {
+            _ if !self.errors().is_empty() => Badge::new(t("Error"), Tone::Bad),
+            "finished" if self.caveats().is_empty() => Badge::new(t("Finished"), Tone::Good),
+            "finished" => Badge::new(t("May be incomplete"), Tone::Warning),
+            "copied" => Badge::new(t("Ready to finish"), Tone::Good),
+            "replicating" if !self.is_waiting() => Badge::new(t("Caught up"), Tone::Good),
+            _ => Badge::new(t("In progress"), Tone::Neutral),
+        }
+    }
+
+    pub fn progress(&self) -> Cell {
+        if self.is_replication() {
+            return t("{} waiting").with(count(self.backlog)).into();
+        }
+        let copied = self.pass.as_ref().map_or(0, |pass| pass.versions);
+        let total = self.total.as_ref().map_or(-1, |total| total.versions);
+        Cell::Meter(Meter::new(t("Versions"), copied, total, count).without_warning())
+    }
 }
 
 fn card(report: Report) -> Html {
-    let remote = report.remote.map(|remote| remote + "/").unwrap_or_default();
-    let place = Cell::code(remote + &report.remote_bucket);
-    let is_waiting = report.backlog > 0 || report.pass.as_ref().is_some_and(|pass| !pass.done);
-    let (title, mut facts, problems) = if report.state == "replicating" {
-        let facts = vec![
+    let place = Cell::code(report.place());
+    let mut facts = vec![(t("Status"), Cell::Badge(report.status()))];
+    let title = if report.is_replication() {
+        let oldest = report.is_waiting().then(|| t("{} seconds").with(count(report.oldest_seconds)));
+        facts.extend([
             (t("Destination"), place),
             (t("Backlog"), count(report.backlog).into()),
-            (
-                t("Oldest change"),
-                is_waiting.then(|| t("{} seconds").with(count(report.oldest_seconds))).into(),
-            ),
-        ];
-        (t("Replication"), facts, report.failures)
+            (t("Oldest change"), oldest.into()),
+        ]);
+        t("Replication")
     } else {
-        let (pass, total) =
-            (report.pass.unwrap_or_default(), report.total.map_or(-1, |total| total.versions));
-        let meter = Meter::new(t("Versions"), pass.versions, total, count).without_warning();
-        (t("Import"), vec![(t("Source"), place), (t("Versions"), Cell::Meter(meter))], pass.problems)
+        facts.extend([(t("Source"), place), (t("Versions"), report.progress())]);
+        t("Import")
     };
-    let status = match report.state.as_str() {
-        _ if report.error.is_some() || !problems.is_empty() => Badge::new(t("Error"), Tone::Bad),
-        "copied" => Badge::new(t("Ready to finish"), Tone::Good),
-        "replicating" if !is_waiting => Badge::new(t("Caught up"), Tone::Good),
-        _ => Badge::new(t("In progress"), Tone::Neutral),
-    };
-    facts.insert(0, (t("Status"), Cell::Badge(status)));
-    let named = problems.iter().take(MAX_NAMED).map(|Problem { key, reason }| format!("{key}: {reason}"));
-    let errors: Vec<String> = report.error.into_iter().chain(named).collect();
-    Html::of(&Facts::new(title, facts).document(errors.join("\n")).section([]))
+    Html::of(&Facts::new(title, facts).document(report.notes().join("\n")).section([]))
 }

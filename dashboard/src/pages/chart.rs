@@ -4,7 +4,7 @@ use askama::Template;
 
 use crate::i18n::{Text, t};
 use crate::status::Sample;
-use crate::ui::bytes;
+use crate::ui::{Link, bytes};
 
 /// The plot's size in SVG units. The style sheet stretches it.
 const WIDTH: f64 = 600.0;
@@ -69,6 +69,9 @@ struct Line {
 #[template(path = "chart.html")]
 pub struct Chart {
     title: Text,
+    subject: Option<String>,
+    note: Option<String>,
+    link: Option<Link>,
     top: String,
     middle: String,
     start: String,
@@ -96,7 +99,11 @@ impl Chart {
         let &Timeline { samples, time, now, max_gap } = timeline;
         let age = |sample: &S| now.saturating_sub(time(sample)).max(0);
         let seconds = samples.first().map_or(0, age).max(MIN_SECONDS) as f64;
-        let (unit, ago) = if seconds > 7200.0 { (3600.0, t("{} h ago")) } else { (60.0, t("{} min ago")) };
+        let (unit, ago) = match seconds {
+            172_800.0.. => (86_400.0, t("{} days ago")),
+            7201.0.. => (3600.0, t("{} h ago")),
+            _ => (60.0, t("{} min ago")),
+        };
         let units = (seconds / unit).ceil();
         let top = scale.top(series.iter().flat_map(|it| samples.iter().map(it.value)).fold(0.0, f64::max));
         let line = |series: &Series<S>| {
@@ -119,11 +126,28 @@ impl Chart {
         };
         Chart {
             title,
+            subject: None,
+            note: None,
+            link: None,
             top: scale.format(top),
             middle: scale.format(top / 2.0),
             start: ago.with(units),
             lines: series.iter().map(line).collect(),
         }
+    }
+
+    /// Tells charts with the same title apart.
+    pub fn about(self, subject: Option<String>) -> Chart {
+        Chart { subject, ..self }
+    }
+
+    /// A sentence below the plot.
+    pub fn note(self, note: String) -> Chart {
+        Chart { note: Some(note), ..self }
+    }
+
+    pub fn link(self, link: Link) -> Chart {
+        Chart { link: Some(link), ..self }
     }
 }
 

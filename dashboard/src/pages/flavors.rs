@@ -2,12 +2,13 @@
 
 use serde::Deserialize;
 
+use super::hosts::{self, drain, enable};
 use crate::api::Service::Nova;
 use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::Result;
 use crate::i18n::t;
-use crate::resource::{Kind, View, action, view};
+use crate::resource::{Kind, View, action, handler, view};
 use crate::ui::{Badge, Cell, Choice, Field, Form, Meter, Tone, count, gibibytes, mebibytes};
 
 pub static FLAVORS: Kind = Kind {
@@ -39,6 +40,9 @@ pub static HYPERVISORS: Kind = Kind {
     // Later microversions omit the usage.
     microversion: Some("compute 2.87"),
     view: view::<Hypervisor>,
+    actions: &[action!(drain, t("Drain")), action!(enable, t("Enable"))],
+    prominent: &["drain", "enable"],
+    related: Some(handler!(hosts::related)),
     ..Kind::BASE
 };
 
@@ -128,5 +132,7 @@ impl From<Hypervisor> for View {
                 Cell::Meter(Meter::new(t("Disk"), host.local_gb_used, host.local_gb, gibibytes)),
             )
             .fact(t("Type"), host.hypervisor_type)
+            .only_if(host.state == "up", &["drain"])
+            .only_if(host.status == "disabled", &["enable"])
     }
 }

@@ -1,6 +1,7 @@
 //! One module for each resource or page.
 
 pub mod access;
+pub mod activity;
 pub mod archive;
 pub mod audit;
 pub mod backups;
@@ -15,10 +16,12 @@ pub mod flavors;
 pub mod floating_ips;
 pub mod groups;
 pub mod health;
+mod hosts;
 pub mod images;
 pub mod keypairs;
 pub mod launch;
 pub mod login;
+pub mod manual;
 pub mod multipart;
 pub mod networks;
 mod object_actions;
@@ -61,6 +64,7 @@ pub static KINDS: &[&Kind] = &[
     &floating_ips::FLOATING_IPS,
     &groups::GROUPS,
     &groups::ROLES,
+    &health::OPERATIONS,
     &images::IMAGES,
     &keypairs::KEYPAIRS,
     &launch::LAUNCHES,
@@ -80,6 +84,7 @@ pub fn has_form(cx: &Context, kind: &Kind) -> bool {
     match kind.slug {
         "buckets" | "bucket-settings" | "objects" | "iam" => true,
         "s3-keys" if cx.param("action") == "delete_limited" => true,
+        "operations" if !matches!(cx.param("action"), "retry_job" | "create_checkpoint") => true,
         _ => cx.key().is_none(),
     }
 }
@@ -92,6 +97,7 @@ pub fn is_available(cx: &Context, kind: &Kind, action: &str) -> bool {
             cx.has(Service::Cinder)
         }
         ("servers", "add_floating_ip") => cx.has(Service::Neutron),
+        ("servers", "migrate") => cx.session.is_admin,
         _ => true,
     }
 }

@@ -1,4 +1,6 @@
-//! The start page: the project's servers, buckets, recent events and quotas.
+//! The start page: the project's servers, buckets, recent events and quotas. For administrators, the store comes first.
+
+mod store;
 
 use std::collections::HashMap;
 
@@ -8,7 +10,7 @@ use serde::Deserialize;
 use super::{buckets::BUCKETS, images::IMAGES, networks::NETWORKS, servers::SERVERS, volumes::VOLUMES};
 use crate::api::{Service, header};
 use crate::context::Context;
-use crate::error::{Result, optional};
+use crate::error::{Error, Result, optional};
 use crate::i18n::{Text, t};
 use crate::resource::Kind;
 use crate::ui::{Button, Html, Link, Meter, Meters, Page, Table, bytes, count, gibibytes, icon, mebibytes};
@@ -41,7 +43,31 @@ struct Quota {
     limit: i64,
 }
 
+#[derive(Template)]
+#[template(ext = "html", source = r#"<h2 class="caption">{{ self::t("This project") }}</h2>"#)]
+struct ProjectHeading;
+
 pub async fn page(cx: Context) -> Result<Page> {
+    let mut page = Page::new(t("Overview"));
+    if !cx.session.is_admin {
+        return Ok(page.block(&project(&cx).await?));
+    }
+    let (store, project) = tokio::join!(Box::pin(store::blocks(&cx)), Box::pin(project(&cx)));
+    page.blocks = store;
+    Ok(page.block(&ProjectHeading).block(&project?))
+}
+
+/// The overview of a login by key, which has no project.
+pub async fn store_page(cx: Context) -> Result<Page> {
+    if !cx.session.is_admin {
+        return Err(Error::new(http::StatusCode::FORBIDDEN, t("Only administrators can see this page.")));
+    }
+    let mut page = Page::new(t("Overview"));
+    page.blocks = store::blocks(&cx).await;
+    Ok(page)
+}
+
+async fn project(cx: &Context) -> Result<Overview> {
     let shortcuts = [
         (&SERVERS, t("Boot a virtual machine from an image.")),
         (&BUCKETS, t("Store files for S3 and Swift clients.")),
@@ -56,7 +82,7 @@ pub async fn page(cx: Context) -> Result<Page> {
         });
     let shortcuts = shortcuts.filter(|it| it.button.is_offered()).collect();
     let (compute, objects, volumes, images, network, resources) =
-        tokio::join!(compute(&cx), objects(&cx), volumes(&cx), images(&cx), network(&cx), resources(&cx));
+        tokio::join!(compute(cx), objects(cx), volumes(cx), images(cx), network(cx), resources(cx));
     let cards: [(&Kind, _); 5] = [
         (&SERVERS, compute),
         (&VOLUMES, volumes),
@@ -73,7 +99,7 @@ pub async fn page(cx: Context) -> Result<Page> {
             Err(error) => Html::of(&error),
         });
     }
-    Ok(Page::new(t("Overview")).block(&Overview { shortcuts, resources, usage }))
+    Ok(Overview { shortcuts, resources, usage })
 }
 
 /// The sections that have entries, or failed to load.

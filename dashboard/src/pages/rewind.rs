@@ -28,16 +28,15 @@ pub async fn rewind(cx: Context) -> Result<Form> {
     let now = OffsetDateTime::now_utc();
     let suggested =
         (now - Duration::HOUR).truncate_to_minute().format(&Rfc3339).map_err(Error::unexpected)?;
-    let hint = t("Z means UTC. For a local time, replace it with an offset such as +09:00.");
     let form = Form::about(t("Rewind"), &format!("{}/{}", bucket.0, folder.key()))
         .note(t("Objects return to how they were at this time, and every version is kept. You confirm after a dry run."))
-        .field(Field::text("to", t("Time")).trimmed().value(&suggested).hint(hint))
+        .field(Field::time("to", t("Time")).value(suggested).hint(t("In your browser's time zone")))
         .command("kodiak bucket rewind {id}/{key} --to {to}")
         .bind("key", folder.key());
     Ok(form.run(async move |_, input| {
         let to = input.text("to");
         if !OffsetDateTime::parse(to, &Rfc3339).is_ok_and(|to| to <= now) {
-            return Err(Error::invalid(t("Enter a time in the past, such as {}.").with(suggested)));
+            return Err(Error::invalid(t("Enter a time in the past.")));
         }
         let steps = url(&format!("/buckets/{bucket}/rewind-step"), &[("prefix", folder.key()), ("to", to)]);
         Ok(Done { rewind: Some(scoped(&steps)), ..Done::default() })

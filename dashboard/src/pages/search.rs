@@ -26,6 +26,7 @@ pub async fn results(cx: Context) -> Html {
     let text = cx.param("q").trim();
     let wanted = text.to_lowercase();
     let mut pages: Vec<Link> = sections(&cx).into_iter().flat_map(|section| section.links).collect();
+    pages.push(Link::new(t("Manual"), "/manual").icon("file"));
     let is_listed =
         |kind: &Kind| kind.slug == "subnets" || pages.iter().any(|page| page.href == kind.crumb().href);
     let kinds = KINDS.iter().filter(|kind| !text.is_empty() && is_listed(kind));

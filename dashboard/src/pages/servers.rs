@@ -18,6 +18,7 @@ use self::backups::{back_up, schedule};
 use self::disks::{availability, delete, move_to_store};
 pub use self::events::recent_events;
 use self::restore_points::roll_back;
+use super::hosts::migrate;
 use super::images::IMAGES;
 use super::images::ova::import_ova;
 use super::keypairs::KEYPAIRS;
@@ -67,6 +68,7 @@ pub static SERVERS: Kind = Kind {
         action!(schedule, t("Schedule backups")),
         action!(availability, t("High availability")),
         action!(resize, t("Resize")),
+        action!(migrate, t("Move to another host")),
         action!(rebuild, t("Rebuild")),
         action!(rename, t("Rename")),
         action!(lock, t("Lock")),
@@ -124,7 +126,7 @@ pub struct Server {
     #[serde(rename = "OS-EXT-AZ:availability_zone")]
     zone: Option<String>,
     #[serde(rename = "OS-EXT-SRV-ATTR:host")]
-    host: Option<String>,
+    pub host: Option<String>,
     fault: Option<Fault>,
     created: String,
 }
@@ -215,6 +217,7 @@ impl From<Server> for View {
             .only_if(is(&["ACTIVE"]), &["stop", "pause"])
             .only_if(is(&["ACTIVE", "ERROR"]), &["reboot"])
             .only_if(is(&["PAUSED"]), &["unpause"])
+            .only_if(is(&["ACTIVE", "PAUSED", "SHUTOFF"]), &["migrate"])
             .only_if(is(&["SUSPENDED"]), &["resume"])
             .only_if(is(&["SHELVED", "SHELVED_OFFLOADED"]), &["unshelve"])
             .only_if(

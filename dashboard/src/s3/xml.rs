@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 const MAX_DEPTH: usize = 16;
 
 /// Repeated elements, and the AWS CLI's name for their list. An empty parent matches any.
-const LISTS: [(&str, &str, &str); 15] = [
+const LISTS: [(&str, &str, &str); 16] = [
     ("", "AllowedHeader", "AllowedHeaders"),
     ("", "AllowedMethod", "AllowedMethods"),
     ("", "AllowedOrigin", "AllowedOrigins"),
@@ -26,12 +26,13 @@ const LISTS: [(&str, &str, &str); 15] = [
     ("And", "Tag", "Tags"),
     ("LifecycleConfiguration", "Rule", "Rules"),
     ("OwnershipControls", "Rule", "Rules"),
+    ("ReplicationConfiguration", "Rule", "Rules"),
     ("ServerSideEncryptionConfiguration", "Rule", "Rules"),
 ];
 const RENAMED: [(&str, &str); 4] =
     [("CloudFunction", "LambdaFunctionArn"), ("Queue", "QueueArn"), ("S3Key", "Key"), ("Topic", "TopicArn")];
 /// Elements whose text is a number or a boolean.
-const LITERALS: [&str; 14] = [
+const LITERALS: [&str; 15] = [
     "BlockPublicAcls",
     "BlockPublicPolicy",
     "BucketKeyEnabled",
@@ -44,6 +45,7 @@ const LITERALS: [&str; 14] = [
     "NoncurrentDays",
     "ObjectSizeGreaterThan",
     "ObjectSizeLessThan",
+    "Priority",
     "RestrictPublicBuckets",
     "Years",
 ];

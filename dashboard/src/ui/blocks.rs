@@ -76,6 +76,7 @@ pub struct Meter {
     used: String,
     limit: Option<String>,
     percent: u64,
+    is_share: bool,
     tone: Tone,
 }
 
@@ -92,12 +93,17 @@ impl Meter {
             80..95 => Tone::Warning,
             _ => Tone::Bad,
         };
-        Meter { label, used: format(used), limit: limit.map(format), percent, tone }
+        Meter { label, used: format(used), limit: limit.map(format), percent, is_share: false, tone }
     }
 
     /// Shows work that is under way, for which a full bar is no warning.
     pub fn without_warning(self) -> Meter {
         Meter { tone: Tone::Good, ..self }
+    }
+
+    /// Shows a part of a whole, without naming the whole.
+    pub fn into_share(self) -> Meter {
+        Meter { is_share: true, ..self.without_warning() }
     }
 }
 

@@ -8,6 +8,11 @@ use crate::api::Id;
 use crate::i18n::{Text, t};
 use crate::resource::Kind;
 
+/// A word of more characters may be broken, so that its table fits the page.
+const LONG_WORD: usize = 20;
+/// A text of at most this many characters, such as a size, stays on one line.
+const SHORT_TEXT: usize = 12;
+
 #[derive(Template)]
 #[template(path = "cell.html")]
 pub enum Cell {
@@ -24,6 +29,8 @@ pub enum Cell {
     /// An RFC 3339 time, which the script shows in the user's time zone.
     Time(String),
     Meter(Meter),
+    /// A component that only one page has.
+    Markup(super::Html),
 }
 
 impl HtmlSafe for Cell {}
@@ -36,6 +43,20 @@ impl Cell {
     pub fn lines(lines: impl IntoIterator<Item = String>) -> Cell {
         let lines: Vec<String> = lines.into_iter().filter(|line| !line.is_empty()).collect();
         if lines.is_empty() { Cell::Empty } else { Cell::Code(lines) }
+    }
+
+    /// The class that tells a table where it may break the cell's lines.
+    pub(super) fn wrapping(&self) -> &'static str {
+        let texts = match self {
+            Cell::Text(text) if text.chars().count() <= SHORT_TEXT => return "short",
+            Cell::Text(text) | Cell::Link(Link { label: text, .. }) | Cell::Reference(_, Id(text)) => {
+                std::slice::from_ref(text)
+            }
+            Cell::Code(lines) | Cell::List(lines) => lines.as_slice(),
+            _ => &[],
+        };
+        let mut words = texts.iter().flat_map(|text| text.split(' '));
+        if words.any(|word| word.chars().count() > LONG_WORD) { "long" } else { "" }
     }
 
     pub fn reference(kind: &'static Kind, id: Option<Id>) -> Cell {

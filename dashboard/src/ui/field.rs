@@ -59,6 +59,7 @@ enum Control {
     /// A large text area, with an example as its placeholder.
     Document(String),
     Date,
+    Time,
     Number(i64),
     Check,
     Select(Vec<Choice>),
@@ -128,6 +129,11 @@ impl Field {
     /// A day, as `YYYY-MM-DD`.
     pub fn date(name: &'static str, label: Text) -> Field {
         Field::new(name, label, Control::Date)
+    }
+
+    /// A picker in the user's time zone. Its value is in RFC 3339.
+    pub fn time(name: &'static str, label: Text) -> Field {
+        Field::new(name, label, Control::Time)
     }
 
     pub fn number(name: &'static str, label: Text, minimum: i64) -> Field {
@@ -234,6 +240,7 @@ impl Field {
             | Control::Lines
             | Control::Document(_)
             | Control::Date
+            | Control::Time
             | Control::File => Some(text.into()),
         })
     }

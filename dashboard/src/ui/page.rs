@@ -30,6 +30,8 @@ pub struct Page {
     pub upload: Option<String>,
     /// The origin of a frame on the page. Such a page is not refreshed.
     pub frame_origin: Option<String>,
+    /// Whether its content never changes, so that it is not refreshed.
+    pub is_static: bool,
     pub blocks: Vec<Html>,
 }
 

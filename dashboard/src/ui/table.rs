@@ -73,7 +73,7 @@ impl Table {
         Table { has_heading: true, icon: "", buttons: buttons.into_iter().collect(), ..self }
     }
 
-    /// On a phone, wraps each row instead of scrolling. The cells must make sense without their headings.
+    /// On a phone, shows the cells of a row without labels. They must make sense alone.
     pub fn wrapping(self) -> Table {
         Table { is_wrapping: true, ..self }
     }
@@ -95,6 +95,11 @@ impl Table {
 
     pub fn cells(&mut self) -> Vec<&mut Cell> {
         self.rows.iter_mut().flat_map(|row| &mut row.cells).collect()
+    }
+
+    /// On a phone, each cell shows its column's heading.
+    fn label(&self, column: usize) -> &'static str {
+        self.columns.get(column).map_or("", |heading| heading.translated())
     }
 
     fn has_menus(&self) -> bool {

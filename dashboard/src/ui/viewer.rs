@@ -6,7 +6,8 @@ use crate::session::Session;
 
 /// Resources that belong to the user, whatever their role.
 const PERSONAL: [&str; 4] = ["account", "credentials", "keypairs", "s3-keys"];
-const ADMINISTRATIVE: [&str; 6] = ["flavors", "groups", "hypervisors", "projects", "roles", "users"];
+const ADMINISTRATIVE: [&str; 7] =
+    ["flavors", "groups", "hypervisors", "operations", "projects", "roles", "users"];
 
 tokio::task_local! {
     pub static VIEWER: OnceLock<Arc<Session>>;

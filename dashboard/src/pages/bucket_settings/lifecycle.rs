@@ -64,12 +64,16 @@ fn transitions(rule: &Element) -> Vec<String> {
     moves.map(describe).collect()
 }
 
-fn cells(rule: &Element) -> Vec<Cell> {
+pub fn conditions_cell(rule: &Element) -> Cell {
     let filter = rule.find("Filter/And").or(rule.find("Filter")).unwrap_or(rule);
     let mut conditions = worded(filter, &CONDITIONS);
     conditions.extend(
         filter.all("Tag").map(|tag| t("Tag {}").with(format!("{}={}", tag.get("Key"), tag.get("Value")))),
     );
+    if conditions.is_empty() { t("All objects").into() } else { Cell::List(conditions) }
+}
+
+fn cells(rule: &Element) -> Vec<Cell> {
     let mut actions = transitions(rule);
     actions.extend(worded(rule, &ACTIONS));
     if rule.get("Expiration/ExpiredObjectDeleteMarker") == "true" {
@@ -78,7 +82,7 @@ fn cells(rule: &Element) -> Vec<Cell> {
     vec![
         rule.get("ID").to_owned().into(),
         Cell::Badge(Badge::of(rule.get("Status"))),
-        if conditions.is_empty() { t("All objects").into() } else { Cell::List(conditions) },
+        conditions_cell(rule),
         Cell::List(actions),
     ]
 }
@@ -93,6 +97,19 @@ fn prefix_path(rule: &Element) -> Option<&'static str> {
     }
 }
 
+pub fn prefix_field(rule: &Element) -> Option<Field> {
+    let field = Field::text("prefix", t("Prefix")).optional().value(rule.get(prefix_path(rule)?));
+    Some(field.hint(t("Leave it empty to match every name.")))
+}
+
+pub fn set_prefix(rule: &mut Element, input: &Input) {
+    // A text field cannot hold a line break. Dropping it would make the rule match other objects.
+    let is_changed = |path: &&str| rule.get(path).replace(['\r', '\n'], "") != input.text("prefix");
+    if let Some(path) = prefix_path(rule).filter(is_changed) {
+        rule.set(path, input.text("prefix"));
+    }
+}
+
 /// `Days` excludes the other kinds of expiration.
 fn may_expire_by_age(rule: &Element) -> bool {
     rule.find("Expiration").is_none() || rule.find(EXPIRATION).is_some()
@@ -100,10 +117,8 @@ fn may_expire_by_age(rule: &Element) -> bool {
 
 fn fields(rule: &Element) -> Vec<Field> {
     let days = |name, label, path| Field::number(name, label, 1).optional().value(rule.get(path));
-    let prefix =
-        prefix_path(rule).map(|path| Field::text("prefix", t("Prefix")).optional().value(rule.get(path)));
     let mut fields = vec![Field::name().value(rule.get("ID"))];
-    fields.extend(prefix.map(|field| field.hint(t("Leave it empty to match every name."))));
+    fields.extend(prefix_field(rule));
     fields.extend(may_expire_by_age(rule).then(|| days("days", t("Days until objects expire"), EXPIRATION)));
     fields.extend([
         days("noncurrent", t("Days until earlier versions are deleted"), NONCURRENT),
@@ -116,11 +131,7 @@ fn fields(rule: &Element) -> Vec<Field> {
 fn edit(rule: &mut Element, input: &Input) {
     rule.set("ID", input.text("name"));
     rule.set("Status", if input.is_checked("enabled") { "Enabled" } else { "Disabled" });
-    // A text field cannot hold a line break. Dropping it would make the rule delete other objects.
-    let is_changed = |path: &&str| rule.get(path).replace(['\r', '\n'], "") != input.text("prefix");
-    if let Some(path) = prefix_path(rule).filter(is_changed) {
-        rule.set(path, input.text("prefix"));
-    }
+    set_prefix(rule, input);
     if rule.find("Prefix").is_none() {
         rule.child("Filter");
     }

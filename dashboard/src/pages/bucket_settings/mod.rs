@@ -6,6 +6,7 @@ mod cors;
 mod lifecycle;
 mod notifications;
 mod protection;
+mod replication;
 mod rules;
 mod website;
 
@@ -23,6 +24,7 @@ use crate::ui::{Button, Cell, Facts, Html};
 use access::{block_public_access, delete_policy, ownership, policy};
 pub use common_policies::common_policies;
 use protection::{encryption, object_lock};
+use replication::{add_replication, delete_replication, edit_replication};
 use rules::{add_rule, delete_rule, edit_rule};
 use website::{delete_website, website};
 
@@ -42,18 +44,22 @@ pub static SETTINGS: Kind = Kind {
         action!(add_rule, t("Add rule")),
         action!(edit_rule, t("Edit")),
         action!(delete_rule, t("Delete")),
+        action!(add_replication, t("Add rule")),
+        action!(edit_replication, t("Edit")),
+        action!(delete_replication, t("Delete")),
         action!(delete_upload, t("Delete")),
     ],
     ..Kind::BASE
 };
 
-const SECTIONS: [(Text, Handler<Html>); 10] = [
+const SECTIONS: [(Text, Handler<Html>); 11] = [
     (t("Bucket policy"), handler!(access::policy_section)),
     (t("Block public access"), handler!(access::block_section)),
     (t("Object ownership"), handler!(access::ownership_section)),
     (t("Default encryption"), handler!(protection::encryption_section)),
     (t("Object lock"), handler!(protection::lock_section)),
     (lifecycle::RULES.title, |cx| Box::pin(lifecycle::RULES.section(cx))),
+    (t("Replication rules"), handler!(replication::section)),
     (cors::RULES.title, |cx| Box::pin(cors::RULES.section(cx))),
     (t("Static website"), handler!(website::section)),
     (notifications::RULES.title, |cx| Box::pin(notifications::RULES.section(cx))),

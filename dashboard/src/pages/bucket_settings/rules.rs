@@ -28,7 +28,7 @@ pub struct Rules {
 }
 
 /// Identifies a rule by its content, so that a stale page cannot change another rule.
-fn digest(rule: &Element) -> String {
+pub fn digest(rule: &Element) -> String {
     blake3::hash(rule.to_string().as_bytes()).to_hex()[..32].to_owned()
 }
 
@@ -75,7 +75,7 @@ impl Rules {
     }
 }
 
-fn position(cx: &Context, document: &Element) -> Result<usize> {
+pub fn position(cx: &Context, document: &Element) -> Result<usize> {
     let changed =
         || Error::new(StatusCode::CONFLICT, t("This rule has been changed or deleted. Reload the page."));
     document.children.iter().position(|rule| digest(rule) == cx.param("rule")).ok_or_else(changed)

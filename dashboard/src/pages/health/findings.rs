@@ -1,10 +1,11 @@
-//! The titles of findings, and the page with a finding's procedure.
+//! The findings, each with a title and its procedure.
 
 use askama::Template;
 
 use crate::i18n::{Text, t};
+use crate::manual::{self, Markdown};
 use crate::status::Finding;
-use crate::ui::{Link, Page};
+use crate::ui::Badge;
 
 const TITLES: &[(&str, Text)] = &[
     ("objects-lost", t("Objects are lost")),
@@ -58,30 +59,33 @@ pub fn title(finding: &Finding) -> String {
 }
 
 #[derive(Template)]
-#[template(path = "procedure.html")]
-struct Procedure {
-    paragraphs: Vec<String>,
+#[template(path = "findings.html")]
+pub struct Findings(Vec<Item>);
+
+/// Findings that share a procedure.
+struct Item {
+    severity: Badge,
+    title: String,
+    messages: Vec<String>,
+    /// Where the manual has `steps`.
+    procedure: String,
+    steps: Markdown,
 }
 
-/// `None` if no finding has this code any more.
-pub fn procedure(findings: &[Finding], code: &str) -> Option<Page> {
-    let matching = || findings.iter().filter(|finding| finding.code == code);
-    let first = matching().next()?;
-    let messages = matching().map(|finding| finding.message.clone());
-    let paragraphs = messages.chain(first.steps.split("\n\n").map(without_links)).collect();
-
-    let mut page = Page::new(title(first));
-    page.status = Some(super::verdict(&first.severity));
-    page.crumbs = vec![Link::new(t("Health"), "/health")];
-    Some(page.block(&Procedure { paragraphs }))
-}
-
-/// Turns `[text](page.md)` into `text (docs/page.md)`, because the dashboard does not serve the rest of the manual.
-fn without_links(markdown: &str) -> String {
-    let mut text = markdown.to_owned();
-    while let Some((before, target)) = text.split_once("](") {
-        let (start, label) = before.rsplit_once('[').unwrap_or(("", before));
-        text = format!("{start}{label} (docs/{target}");
+impl Findings {
+    pub fn new(findings: &[Finding]) -> Findings {
+        let item = |group: &[Finding]| {
+            let first = &group[0];
+            let section = first.procedure.trim_start_matches("docs/");
+            let page = section.split('#').next().unwrap_or(section);
+            Item {
+                severity: super::verdict(&first.severity),
+                title: title(first),
+                messages: group.iter().map(|finding| finding.message.clone()).collect(),
+                procedure: manual::href(section),
+                steps: Markdown::new(&first.steps, page),
+            }
+        };
+        Findings(findings.chunk_by(|one, next| one.code == next.code).map(item).collect())
     }
-    text
 }

@@ -1,0 +1,39 @@
+//! The control plane's failed jobs, and the forms of the Health page.
+
+use super::sites::{create_checkpoint, finish_import, start_import, verify_replication};
+use crate::api::Service;
+use crate::context::Context;
+use crate::error::Result;
+use crate::i18n::t;
+use crate::resource::{Kind, action};
+use crate::status::Status;
+use crate::ui::{Cell, Form, Row, Table};
+
+/// This kind only holds forms.
+pub static OPERATIONS: Kind = Kind {
+    slug: "operations",
+    actions: &[
+        action!(retry_job, t("Retry")),
+        action!(create_checkpoint, t("Write a checkpoint")),
+        action!(start_import, t("Import a bucket")),
+        action!(finish_import, t("Finish import")),
+        action!(verify_replication, t("Verify")),
+    ],
+    ..Kind::BASE
+};
+
+pub fn table(status: &Status) -> Table {
+    let rows = status.failed_jobs.iter().map(|job| {
+        let cells = [job.task.clone().into(), Cell::time(job.created_at.clone()), job.error.clone().into()];
+        Row::new(&job.task, cells).button(OPERATIONS.button("retry_job", &[("id", &job.id)]))
+    });
+    let table = Table::new(t("Failed jobs"), [t("Job"), t("Created"), t("Error")]);
+    table.empty("", t("No job has failed.")).section([]).rows(rows)
+}
+
+async fn retry_job(cx: Context) -> Result<Form> {
+    Ok(Form::about(t("Retry"), cx.param("id"))
+        .note(t("Fix the cause first. A job that was rolled back starts again, and a stuck one resumes."))
+        .command("kodiak queue retry {id}")
+        .call(Service::Admin.post(format!("/jobs/{}/retry", cx.id()))))
+}
