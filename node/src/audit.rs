@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kodiak_cluster::Operation;
+pub use kodiak_dashboard::audit_sentence as sentence;
 use kodiak_listener::audit::{self, Entry, Pending};
 use kodiak_proxy::audit::Trail;
 use kodiak_proxy::store::Store;

@@ -1,12 +1,16 @@
 //! Describes requests for the audit trail. Every route that is not a read gets an entry.
 
+mod names;
+
+use std::time::Duration;
+
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
 use http::Method;
-use kodiak_listener::audit::{self, LOGIN};
+use kodiak_listener::audit::{self, Entry, LOGIN};
 use parking_lot::RwLock;
 use serde_json::Value;
 
@@ -14,9 +18,14 @@ use crate::context::{Asker, Gate, Scope, Token};
 use crate::error::Error;
 use crate::policy::Target;
 use crate::routes::Route;
+use names::NAME_FIELDS;
+pub(crate) use names::{Notes, note_row};
+pub use names::{name_created, name_related, name_resource};
 
 /// The longest response that is searched for the ID of a new resource.
 const MAX_RESPONSE: usize = 256 << 10;
+/// The longest that a response waits for a name that only its audit entry needs.
+const NAME_TIMEOUT: Duration = Duration::from_secs(1);
 /// How the paths of the routes that issue tokens end.
 const LOGIN_PATHS: [&str; 4] = ["/auth", "/auth/tokens", "/token", "/ec2tokens"];
 /// The Cinder API changes QoS associations with GET.
@@ -56,6 +65,8 @@ pub fn token_issued(token: &Token) {
 
 pub(crate) fn set_caller(asker: &Asker) {
     use crate::delegation::Delegation::{ApplicationCredential, Trust};
+    let is_cloud_wide = matches!(asker.scope, Scope::System | Scope::Project { is_admin_project: true, .. });
+    names::note_admin(is_cloud_wide && has_role(asker, "admin"));
     audit::amend(|entry| {
         (entry.user, entry.user_name) = (asker.user.id.clone(), asker.user.name.clone());
         if let Scope::Project { project, .. } = &asker.scope {
@@ -68,6 +79,29 @@ pub(crate) fn set_caller(asker: &Asker) {
     });
 }
 
+fn has_role(asker: &Asker, name: &str) -> bool {
+    asker.roles.iter().any(|role| role.name == name)
+}
+
+/// Marks a call from another service. `sender` is the token's own user, even if the call is on behalf of another.
+pub(crate) fn set_sender(sender: &Asker) {
+    audit::amend(|entry| {
+        if has_role(sender, "service") {
+            entry.details.insert("service_user".into(), sender.user.name.clone());
+        }
+    });
+}
+
+/// Runs a lookup that only the audit entry needs. Returns `None` if it is slow, or if the request has no entry.
+pub async fn look_up<T>(lookup: impl Future<Output = Option<T>>) -> Option<T> {
+    let mut has_entry = false;
+    audit::amend(|_| has_entry = true);
+    if !has_entry {
+        return None;
+    }
+    tokio::time::timeout(NAME_TIMEOUT, lookup).await.ok()?
+}
+
 /// The first other project that a policy check names owns the resource.
 pub(crate) fn set_target(target: &Target) {
     const OWNERS: [&str; 4] = ["project_id", "owner", "target.project.id", "target.limit.project_id"];
@@ -78,11 +112,13 @@ fn set_owner(project: &str) {
     audit::amend(|entry| {
         if !project.is_empty() && (entry.owner.is_empty() || entry.owner == entry.account) {
             entry.owner = account(project);
+            names::note_owner(project);
         }
     });
 }
 
-/// Records the names of the attributes in an authenticated request. Of the values, only booleans cannot be secrets.
+/// Records the names of the attributes in an authenticated request. Of the values, only booleans and the name of a
+/// resource cannot be secrets.
 pub(crate) fn set_body(body: &[u8]) {
     audit::amend(|entry| {
         if entry.user.is_empty() {
@@ -97,6 +133,12 @@ pub(crate) fn set_body(body: &[u8]) {
                 body = inner.clone();
             }
         }
+        for (attribute, value) in body.as_object().into_iter().flatten() {
+            names::note_attribute(attribute, value.as_str().unwrap_or_default());
+        }
+        if let Some(name) = body["name"].as_str() {
+            set_requested_name(entry, name);
+        }
         let attributes = body.as_object().into_iter().flatten().map(|(name, value)| match value {
             Value::Bool(value) => format!("{name}={value}"),
             _ => name.clone(),
@@ -105,6 +147,17 @@ pub(crate) fn set_body(body: &[u8]) {
             body.as_array().into_iter().flatten().filter_map(|step| Some(step["path"].as_str()?.into()));
         entry.details.insert("fields".into(), attributes.chain(patched).collect::<Vec<_>>().join(" "));
     });
+}
+
+/// Records the `name` attribute of a creation or an action. In other bodies it can be a key that the user chose.
+fn set_requested_name(entry: &mut Entry, name: &str) {
+    let is_post = entry.details.get("method").is_some_and(|method| method == "POST");
+    let is_collection = entry.resource.matches('/').count() == 2;
+    if entry.resource.ends_with("/action") {
+        entry.details.insert("name.argument".into(), name.into());
+    } else if is_post && is_collection {
+        entry.details.insert("name".into(), name.into());
+    }
 }
 
 /// The only member of an object such as `{"user": {…}}`.
@@ -130,12 +183,14 @@ pub(crate) fn audited<S: Clone + Send + Sync + 'static>(
     let (Some(action), pattern) = (action(route), route.path) else { return handler };
     let is_open = route.rule.is_none();
     handler.route_layer(middleware::from_fn(move |request: Request, next: Next| {
-        run(action.clone(), pattern, is_open, request, next)
+        let notes = audit::sink().map(|_| Notes::default());
+        Notes::collect(notes, run(action.clone(), pattern, is_open, request, next))
     }))
 }
 
 async fn run(action: String, pattern: &'static str, is_open: bool, request: Request, next: Next) -> Response {
-    let service = request.extensions().get::<Gate>().map_or("", |gate| gate.service);
+    let gate = request.extensions().get::<Gate>().cloned();
+    let service = gate.as_ref().map_or("", |gate| gate.service);
     let uri = request.uri().clone();
     let segments = || uri.path().split('/').zip(pattern.split('/').chain(std::iter::repeat("")));
     let path = segments().map(|(sent, name)| if name.ends_with("token}") { name } else { sent });
@@ -147,14 +202,31 @@ async fn run(action: String, pattern: &'static str, is_open: bool, request: Requ
     }
     segments().filter(|(_, name)| name.starts_with("{project")).for_each(|(project, _)| set_owner(project));
     let response = next.run(request).await;
-    if !response.status().is_success() {
-        return response;
-    }
+    let has_succeeded = response.status().is_success();
+    let Some(notes) = Notes::current() else { return response };
     audit::amend(|entry| {
-        entry.resource = path;
-        entry.details.remove(audit::UNVERIFIED);
+        if has_succeeded {
+            entry.resource = path;
+            entry.details.remove(audit::UNVERIFIED);
+        }
+        notes.write(entry, has_succeeded);
     });
-    if is_open { response } else { identify_resource(response).await }
+    if let Some(gate) = &gate {
+        name_owner(gate, &notes).await;
+    }
+    if is_open || !has_succeeded { response } else { identify_resource(response).await }
+}
+
+/// Names the project whose resource an administrator has changed. Calls between services are spared the lookup.
+async fn name_owner(gate: &Gate, notes: &Notes) {
+    let mut is_needed = false;
+    audit::amend(|entry| {
+        is_needed = entry.owner != entry.account && !entry.details.contains_key("service_user");
+    });
+    let Some(project) = notes.readable_owner().filter(|_| is_needed) else { return };
+
+    let name = look_up(async { gate.verifier.project_name(&project).await.ok()? }).await;
+    audit::detail("owner_project", &name.unwrap_or_default());
 }
 
 /// The path of a creation does not name the new resource, but its response does.
@@ -171,9 +243,32 @@ async fn identify_resource(response: Response) -> Response {
     // Users choose the keys of these maps, and their values may be secrets.
     let is_free_form = |name: &str| name.starts_with("meta") || name.ends_with("_specs");
     let resource = envelope(&body).filter(|(name, _)| !is_free_form(name)).map_or(&body, |(_, inner)| inner);
-    for name in ["id", "name", "access"] {
-        let all = resource.as_array().map_or(std::slice::from_ref(resource), Vec::as_slice);
-        audit::detail(name, &all.iter().filter_map(|it| it[name].as_str()).collect::<Vec<_>>().join(" "));
-    }
+    let all = resource.as_array().map_or(std::slice::from_ref(resource), Vec::as_slice);
+    audit::detail("access", &join_values(all, &["access"]));
+    audit::amend(|entry| set_subject(entry, join_values(all, &["id"]), join_values(all, &NAME_FIELDS)));
     Response::from_parts(parts, Body::from(bytes))
+}
+
+/// For each resource, the first of `fields` that has text.
+fn join_values(resources: &[Value], fields: &[&str]) -> String {
+    let values = resources.iter().filter_map(|resource| {
+        fields.iter().find_map(|field| resource[*field].as_str().filter(|text| !text.is_empty()))
+    });
+    values.collect::<Vec<_>>().join(" ")
+}
+
+/// Makes `id` and `name` describe the resource in the response, if it has one.
+fn set_subject(entry: &mut Entry, id: String, name: String) {
+    if id.is_empty() && name.is_empty() {
+        return;
+    }
+    let known_id = entry.details.remove("id");
+    let known_name = entry.details.remove("name").unwrap_or_default();
+    let is_same = known_id.is_some_and(|known| known.split(' ').any(|known| known == id));
+
+    if is_same && !name.is_empty() && name != known_name {
+        entry.details.insert("previous_name".into(), known_name.clone());
+    }
+    entry.details.insert("id".into(), id);
+    entry.details.insert("name".into(), if is_same && name.is_empty() { known_name } else { name });
 }

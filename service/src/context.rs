@@ -111,6 +111,11 @@ pub trait Verifier: Send + Sync + 'static {
     async fn is_project_enabled(&self, _id: &str) -> Result<bool> {
         Ok(true)
     }
+
+    /// The name of the project with this ID, for the audit trail. `None` if it is not known.
+    async fn project_name(&self, _id: &str) -> Result<Option<String>> {
+        Ok(None)
+    }
 }
 
 /// What stands before every route that names a rule.
@@ -134,7 +139,9 @@ impl Gate {
         headers: &HeaderMap,
     ) -> Result<Context> {
         let token = token(headers).filter(|token| token.len() <= MAX_TOKEN).ok_or(Error::Unauthenticated)?;
-        let token = crate::peer::assume(self.verifier.verify(token).await?, headers)?;
+        let token = self.verifier.verify(token).await?;
+        crate::audit::set_sender(&token.asker);
+        let token = crate::peer::assume(token, headers)?;
         crate::audit::set_caller(&token.asker);
         let leave = token.asker.delegation.as_ref();
         if leave.is_some_and(|leave| !leave.permits(self.service, method.as_str(), path)) {

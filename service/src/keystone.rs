@@ -320,6 +320,10 @@ impl Verifier for Keystone {
         let Some(project) = self.enabled("project", id).await? else { return Ok(false) };
         Ok(self.enabled("domain", project["domain_id"].as_str().unwrap_or_default()).await?.is_some())
     }
+
+    async fn project_name(&self, id: &str) -> Result<Option<String>> {
+        Ok(self.enabled("project", id).await?.and_then(|project| project["name"].as_str().map(Into::into)))
+    }
 }
 
 async fn parse<T: DeserializeOwned>(response: Response) -> Result<T> {

@@ -90,7 +90,8 @@ def test_changes_of_the_object_store(node):
     one(trail, action="RevokeLimitedKey", resource=key["access_key"])
     one(trail, action="CreateMasterKey", resource="payroll")
     assert not [it for it in (SECRET, key["secret_key"], api.headers["X-Auth-Token"]) if it in str(trail)]
-    assert re.search(f"success +127.0.0.1 +{user} +s3 CreateBucket photos", node.cli("audit", "photos").stdout)
+    line = rf"success +127.0.0.1 +{user} created bucket photos +\[s3 CreateBucket photos\]"
+    assert re.search(line, node.cli("audit", "photos").stdout)
 
 
 def test_logins_name_only_existing_users(node):
@@ -122,7 +123,8 @@ def test_a_project_sees_only_its_own_entries(node):
     Api(node.endpoints()["s3"]["url"], {"X-Auth-Token": bob}).send("PUT", f"/v1/AUTH_{project}/intruder")
 
     of_ada, of_bob, of_admin = (search(node, token).json()["entries"] for token in (ada, bob, admin))
-    assert one(of_ada, name="ledger", user_name="ada")["details"]["id"] == volume
+    named = [(it["user_name"], it["details"]["id"]) for it in of_ada if it["details"].get("name") == "ledger"]
+    assert named == [("admin", volume), ("ada", volume), ("ada", volume)]
     one(of_ada, action="os-set_bootable", user_name="admin", fields="bootable=true")
     one(of_ada, action="identity:create_grant", user_name="admin")
     one(of_ada, action="PutContainer", user_name="bob", result="denied")

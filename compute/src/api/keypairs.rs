@@ -102,6 +102,7 @@ async fn delete(State(compute): State<Compute>, call: Call, Path(name): Path<Str
     let user = owner(&call, call.query.get("user_id"))?;
     let mut db = compute.db.write().await?;
     let keypair = credentials::keypair(&mut db, user, &name).await?;
+    kodiak_service::audit::name_resource(&name, &keypair.name);
     Keypair::delete(&mut db, &keypair.id).await?;
     db.commit().await?;
     empty(if call.has(KEYPAIR_TYPE) { StatusCode::NO_CONTENT } else { StatusCode::ACCEPTED })

@@ -29,7 +29,9 @@ pub async fn aggregate(db: &mut Connection, id: &str) -> Result<Aggregate> {
         Ok(number) => Select::new().equal("number", number),
         Err(_) => Select::new().equal("id", id),
     };
-    select.first(db).await?.ok_or_else(|| Error::not_found("aggregate", id))
+    let aggregate: Aggregate = select.first(db).await?.ok_or_else(|| Error::not_found("aggregate", id))?;
+    kodiak_service::audit::name_resource(id, &aggregate.name);
+    Ok(aggregate)
 }
 
 /// Every host that has a compute service.

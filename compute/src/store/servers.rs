@@ -2,7 +2,7 @@
 
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Record, Select, Write, execute, rows};
-use kodiak_service::{Error, Result, values};
+use kodiak_service::{Error, Result, audit, values};
 
 use crate::model::guest::{PowerState, ServerId};
 use crate::model::host::Claim;
@@ -18,6 +18,7 @@ pub async fn get(db: &mut Connection, id: &ServerId) -> Result<Server> {
 pub async fn insert(db: &mut Write, server: &mut Server) -> Result<()> {
     server.derive();
     count_usage(db, server, Usage::default()).await?;
+    audit::name_created(&server.id, &server.name);
     server.insert(db).await
 }
 

@@ -1,19 +1,34 @@
 //! The audit trail: search and export.
+//!
+//! `fold` groups entries into actions, and `row` shows each with its `sentence`. A new audited action needs a line in
+//! `routes` for OpenStack, or else in `operations`.
+
+mod fold;
+mod nouns;
+mod openstack;
+mod operations;
+mod routes;
+mod row;
+mod sentence;
+mod verbs;
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use kodiak_listener::audit::Entry;
+pub use sentence::audit_sentence;
 use serde::Deserialize;
 
 use crate::api::{Service, url};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::t;
-use crate::ui::{Badge, Cell, PAGE_SIZE, Page, Pager, Row, Table, Tone};
+use crate::ui::{PAGE_SIZE, Page, Pager, Table};
 
 const EXPORT_PAGE: usize = 1000;
+/// The entries that are fetched for one page. An action can have several.
+const WINDOW: usize = 4 * PAGE_SIZE;
 
 #[derive(Deserialize)]
 struct Found {
@@ -29,50 +44,30 @@ async fn search(cx: &Context, limit: usize, marker: &str) -> Result<Found> {
 
 pub async fn page(cx: Context) -> Result<Page> {
     let mut page = Page::new(t("Audit trail"));
-    page.search = Some(t("Search, or result=denied"));
-    let found = match search(&cx, PAGE_SIZE, Pager::marker(&cx)).await {
+    page.search = Some(t("Name, or result=denied"));
+    let Found { mut entries, mut marker } = match search(&cx, WINDOW, Pager::marker(&cx)).await {
         // The search box stays, so that the user can correct it.
         Err(error) if error.status == StatusCode::BAD_REQUEST => return Ok(page.block(&error)),
         found => found?,
     };
     page.download = Some(url("/audit/export", &[("q", cx.param("q"))]));
-    let empty = match found.marker {
+
+    let length = fold::page_length(&entries, PAGE_SIZE);
+    if length < entries.len() {
+        entries.truncate(length);
+        marker = entries.last().map(|entry| entry.id.clone());
+    }
+    let project = &cx.session.project.name;
+    let rows = fold::fold(&entries).into_iter().map(|action| row::row(&action, &entries, project));
+
+    let empty = match marker {
         Some(_) => t("No matches so far. The next page searches older entries."),
         None => t("Nothing matches your search."),
     };
-    let columns = [t("Time"), t("User"), t("Action"), t("Resource"), t("Address"), t("Result")];
+    let columns = [t("Time"), t("Action"), t("Result"), t("Address")];
     let mut table = Table::new(t("Audit trail"), columns).empty("search", empty);
-    table.pager = Pager::before(&cx, found.marker);
-    Ok(page.block(&table.rows(found.entries.into_iter().map(row))))
-}
-
-fn row(mut entry: Entry) -> Row {
-    let list = |lines: [String; 2]| match Vec::from_iter(lines.into_iter().filter(|line| !line.is_empty())) {
-        lines if lines.is_empty() => Cell::Empty,
-        lines => Cell::List(lines),
-    };
-    let (result, tone) = match entry.result.as_str() {
-        "success" => (t("Succeeded"), Tone::Good),
-        "denied" => (t("Access denied"), Tone::Bad),
-        "failure" => (t("Failed"), Tone::Bad),
-        _ => (t("Unknown"), Tone::Warning),
-    };
-    let user = if entry.user_name.is_empty() { entry.user } else { entry.user_name };
-    let via = entry.details.remove("via").unwrap_or_default();
-    let resource = match entry.details.remove("method") {
-        Some(method) => format!("{method} {}", entry.resource),
-        None => entry.resource,
-    };
-    let details = entry.details.iter().map(|(name, value)| format!("{name}: {value}"));
-    let cells = [
-        Cell::time(entry.time),
-        list([user, entry.project]),
-        list([entry.action, entry.service]),
-        Cell::lines(std::iter::once(resource).chain(details)),
-        list([entry.address, via]),
-        Cell::Badge(Badge::new(result, tone)),
-    ];
-    Row::new("", cells)
+    table.pager = Pager::before(&cx, marker);
+    Ok(page.block(&table.rows(rows)))
 }
 
 /// A page as JSON lines, and the marker of the next.
@@ -96,3 +91,6 @@ pub async fn export(cx: Context) -> Result<Response> {
     ];
     Ok((headers, Body::from_stream(body)).into_response())
 }
+
+#[cfg(test)]
+mod tests;

@@ -178,4 +178,9 @@ impl Verifier for Identity {
             found => found.map(|_| true),
         }
     }
+
+    async fn project_name(&self, id: &str) -> Result<Option<String>> {
+        let mut db = self.db.read().await?;
+        Ok(Project::get(&mut db, id).await?.map(|project| project.name))
+    }
 }

@@ -113,7 +113,9 @@ impl Images {
     pub async fn find(&self, viewer: &Viewer, id: &str) -> Result<Image> {
         let select = store::visible(Select::new().equal("id", id), viewer, None);
         let found = select.first(&mut *self.db.read().await?).await?;
-        found.ok_or_else(|| Error::not_found("image", id))
+        let image = found.ok_or_else(|| Error::not_found("image", id))?;
+        kodiak_service::audit::name_resource(id, image.name.as_deref().unwrap_or_default());
+        Ok(image)
     }
 
     /// Makes an image, still without bytes, in a transaction with the answer.

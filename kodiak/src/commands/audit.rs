@@ -59,13 +59,17 @@ pub fn run(Audit { terms, limit, all, json, target }: Audit) -> Result<()> {
     Ok(())
 }
 
-fn line(
-    Entry { time, result, user, user_name, address, service, action, resource, details, .. }: &Entry,
-) -> String {
-    let user = if user_name.is_empty() { user } else { user_name };
-    let [user, address] = [user, address].map(|text| if text.is_empty() { "-" } else { text });
-    let name = details.get("name").or(details.get("id")).map_or("", String::as_str);
-    format!("{time}  {result:7}  {address:15}  {user:16}  {service} {action} {resource} {name}")
-        .trim_end()
-        .to_owned()
+/// The sentence is followed by the values that `service=`, `action=` and `resource=` match.
+fn line(entry: &Entry) -> String {
+    let Entry { time, result, address, service, action, resource, details, .. } = entry;
+    let address = if address.is_empty() { "-" } else { address };
+    let request = format!("{service} {action} {resource}");
+
+    let mut sentence = kodiak_node::audit::sentence(entry);
+    let project = details.get("owner_project").map(|name| format!("project {name}"));
+    if let Some(project) = project.filter(|project| !sentence.contains(project.as_str())) {
+        sentence += &format!(" ({project})");
+    }
+
+    format!("{time}  {result:7}  {address:15}  {sentence}  [{}]", request.trim_end())
 }

@@ -12,7 +12,7 @@ pub mod units;
 use async_trait::async_trait;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Migration, Record, Select, execute};
-use kodiak_service::{Result, values};
+use kodiak_service::{Result, audit, values};
 
 pub use lookups::*;
 pub use quotas::{QUOTAS, projects_with_quotas};
@@ -135,7 +135,11 @@ fn visible_by<R: Persistent>(condition: &str, project: &str) -> Select<R> {
 
 /// The resource with this id, or a 404 if it does not exist or `project` does not see it.
 pub async fn find<R: Persistent>(db: &mut Connection, project: Option<&str>, id: &str) -> Result<R> {
-    visible::<R>(project).equal("id", id).first(db).await?.ok_or_else(|| R::not_found(id))
+    let resource = visible::<R>(project).equal("id", id).first(db).await?.ok_or_else(|| R::not_found(id))?;
+    if project.is_some() {
+        audit::name_resource(id, &resource.meta().name);
+    }
+    Ok(resource)
 }
 
 /// The resource with this id in any project.

@@ -63,6 +63,10 @@ impl Verifier for Insiders {
     async fn is_project_enabled(&self, id: &str) -> Result<bool> {
         self.others.is_project_enabled(id).await
     }
+
+    async fn project_name(&self, id: &str) -> Result<Option<String>> {
+        self.others.project_name(id).await
+    }
 }
 
 #[cfg(test)]

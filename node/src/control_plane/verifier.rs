@@ -60,4 +60,8 @@ impl Verifier for LateVerifier {
     async fn is_project_enabled(&self, id: &str) -> Result<bool> {
         self.unless_down(self.identity()?.is_project_enabled(id)).await
     }
+
+    async fn project_name(&self, id: &str) -> Result<Option<String>> {
+        self.unless_down(self.identity()?.project_name(id)).await
+    }
 }

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::{Write, Writers, timeouts};
+use crate::audit::Notes;
 use crate::error::{DATABASE_TIMED_OUT, Error, Result, TRANSACTION_FAILED};
 use crate::request;
 
@@ -56,7 +57,8 @@ impl Groups {
         T: Send + 'static,
     {
         let (answer, answered) = oneshot::channel();
-        let change = Change { data, work, request: request::id(), result: None, answer };
+        let change =
+            Change { data, work, request: request::id(), notes: Notes::current(), result: None, answer };
         self.0.send(Box::new(change)).await.map_err(|_| lost())?;
         answered.await.map_err(|_| lost())?
     }
@@ -127,6 +129,8 @@ struct Change<D, T> {
     work: Work<D, T>,
     /// For which it is made.
     request: Option<Arc<str>>,
+    /// For that request's audit entry.
+    notes: Option<Notes>,
     result: Option<Result<T>>,
     answer: oneshot::Sender<Result<T>>,
 }
@@ -135,7 +139,7 @@ impl<D: Send + Sync, T: Send> Member for Change<D, T> {
     fn run<'c>(&'c mut self, db: &'c mut Write) -> BoxFuture<'c, bool> {
         Box::pin(async move {
             let work = request::on_behalf(self.request.clone(), (self.work)(&self.data, db));
-            let work = AssertUnwindSafe(work).catch_unwind();
+            let work = AssertUnwindSafe(Notes::collect(self.notes.clone(), work)).catch_unwind();
             let result = match tokio::time::timeout(PATIENCE, work).await {
                 Ok(Ok(result)) => result,
                 Ok(Err(_)) => Err(Error::internal("a database operation panicked")),

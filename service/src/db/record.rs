@@ -32,7 +32,11 @@ pub trait Record: Sized + Send + Sync + 'static {
         let columns = Self::COLUMNS.join(", ");
         let sql = format!("SELECT {columns} FROM {} WHERE id = $1 AND {}", Self::TABLE, Self::ONLY);
         let values = crate::values![id];
-        async move { row(db, AssertSqlSafe(sql), values).await?.map(|row| Self::read(&row)).transpose() }
+        async move {
+            let Some(row) = row(db, AssertSqlSafe(sql), values).await? else { return Ok(None) };
+            crate::audit::note_row(Self::COLUMNS, &row);
+            Self::read(&row).map(Some)
+        }
     }
 
     /// Stores a new one. What may exist only once is a conflict.

@@ -134,6 +134,11 @@ impl<R: Record> Select<R> {
 
     /// The first of them.
     pub async fn first(self, db: &mut Connection) -> Result<Option<R>, sqlx::Error> {
-        Ok(self.limit(1).all(db).await?.pop())
+        let select = self.limit(1);
+        let Some(row) = rows(db, AssertSqlSafe(select.sql()), select.values).await?.pop() else {
+            return Ok(None);
+        };
+        crate::audit::note_row(R::COLUMNS, &row);
+        R::read(&row).map(Some)
     }
 }

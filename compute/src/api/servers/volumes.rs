@@ -6,7 +6,7 @@ use http::StatusCode;
 use kodiak_service::body::Body;
 use kodiak_service::fields::Flag;
 use kodiak_service::peer::found;
-use kodiak_service::{Error, Result, Routes};
+use kodiak_service::{Error, Result, Routes, audit};
 use serde::{Deserialize, Serialize};
 
 use crate::api::call::Call;
@@ -179,6 +179,7 @@ async fn attach(
     let action = edit.begin(&call.actor(), Verb::AttachVolume, plan::attach_volume(&mapping)).await?.action;
     // The first job reserves the volume, so that the loser of a race for it gets an error.
     compute.wait_for(&action, |action| action.progress.jobs > 0).await?;
+    audit::name_related("volume", volume.name.as_deref().unwrap_or_default());
     let view = view(&call, &id, &mapping);
     wrap(
         "volumeAttachment",
@@ -245,6 +246,8 @@ async fn detach(
         )));
     }
     edit.begin(&call.actor(), Verb::DetachVolume, steps).await?;
+    let name = async { compute.clients.volumes().ok()?.get(call.acting(), &path.volume).await.ok()??.name };
+    audit::name_related("volume", &audit::look_up(name).await.unwrap_or_default());
     empty(StatusCode::ACCEPTED)
 }
 

@@ -1,0 +1,207 @@
+"""The audit trail names resources and projects, but never to a project that may not know them."""
+
+import json
+import uuid
+
+import pytest
+from framework import Api, Node, log_in, wait_until
+
+PASSWORD = "a long enough password"
+PUBLIC_KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
+
+
+class Caller:
+    """A token, with a client for each service."""
+
+    def __init__(self, node, token):
+        self.node, self.token = node, token
+        self.identity, self.image, self.volume = node.keystone(token), node.glance(token), node.cinder(token)
+        headers = {"X-Auth-Token": token, "OpenStack-API-Version": "compute 2.96"}
+        self.compute = Api(f"{node.endpoints()['compute']}/v2.1", headers)
+        self.network = Api(f"{node.endpoints()['network']}/v2.0", headers)
+
+    def new_image(self, name, **attributes):
+        body = {"name": name, "disk_format": "raw", "container_format": "bare", **attributes}
+        image = self.image("POST", "/images", json=body).json()["id"]
+        headers = {"Content-Type": "application/octet-stream"}
+        self.image("PUT", f"/images/{image}/file", data=bytes(4096), headers=headers)
+        return image
+
+    def new_server(self, name):
+        body = {"name": name, "imageRef": self.new_image("os"), "flavorRef": "1", "networks": "none"}
+        server = self.compute.create("/servers", server=body)["id"]
+        wait_for(self.compute, f"/servers/{server}", "ACTIVE")
+        return server
+
+    def new_volume(self, name):
+        volume = self.volume.create("/volumes", volume={"name": name, "size": 1})["id"]
+        wait_for(self.volume, f"/volumes/{volume}", "available")
+        return volume
+
+    def trail(self):
+        """The entries that the caller's project reads, as text."""
+        api = Api(self.node.endpoints()["s3"]["url"], {"Authorization": f"Bearer {self.token}"})
+        return api("GET", "/", params={"kodiak-audit": "limit=1000"}).text
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    node = Node(tmp_path_factory.mktemp("names") / "n1").up()
+    node.stop()
+    node.configure("compute.hypervisor", driver="test")
+    yield node.up()
+    node.stop()
+
+
+@pytest.fixture(scope="module")
+def admin(node):
+    return Caller(node, node.admin_token())
+
+
+def wait_for(api, path, status):
+    def is_ready():
+        [resource] = api("GET", path).json().values()
+        return resource["status"] == status and not resource.get("OS-EXT-STS:task_state")
+
+    wait_until(f"{path} is {status}", is_ready)
+
+
+def new_user(admin, name, project, role="member"):
+    """Creates the project too, unless it exists."""
+    found = admin.identity("GET", f"/projects?name={project}").json()["projects"]
+    project_id = (found[0] if found else admin.identity.create("/projects", project={"name": project}))["id"]
+    user = admin.identity.create("/users", user={"name": name, "password": PASSWORD})["id"]
+    [role] = admin.identity("GET", f"/roles?name={role}").json()["roles"]
+    admin.identity("PUT", f"/projects/{project_id}/users/{user}/roles/{role['id']}")
+    return Caller(admin.node, log_in(admin.identity.url, name, PASSWORD, project))
+
+
+def sentences(node, *terms):
+    """The sentences that `kodiak audit` prints, oldest first."""
+    lines = node.cli("audit", "--all", *terms).stdout.splitlines()
+    return [line.split(maxsplit=3)[3].split("  [")[0] for line in reversed(lines)]
+
+
+def test_a_server_is_found_by_name_and_by_id(node, admin):
+    node.cli("launch", "--no-network", admin.new_image("debian"), "web")
+    [server] = admin.compute("GET", "/servers?name=web").json()["servers"]
+    admin.compute("DELETE", f"/servers/{server['id']}")
+
+    for term in ("web", server["id"]):
+        assert sentences(node, term) == ["admin launched server web", "admin deleted server web"]
+        printed = node.cli("audit", term).stdout
+        assert "servers:create" in printed and "servers:delete" in printed
+    for entry in map(json.loads, node.cli("audit", "--json", "web").stdout.splitlines()):
+        assert (entry["details"]["id"], entry["details"]["name"], entry["project"]) == (server["id"], "web", "admin")
+
+
+def test_every_kind_is_named_when_it_is_created_and_deleted(node, admin):
+    network = admin.network.create("/networks", network={"name": "parent"})["id"]
+    subnet = {"network_id": network, "cidr": "10.9.0.0/24", "ip_version": 4}
+    kinds = [
+        (admin.identity, "/users", "user", "user", {}),
+        (admin.identity, "/projects", "project", "project", {}),
+        (admin.identity, "/groups", "group", "group", {}),
+        (admin.identity, "/roles", "role", "role", {}),
+        (admin.network, "/networks", "network", "network", {}),
+        (admin.network, "/subnets", "subnet", "subnet", subnet),
+        (admin.network, "/ports", "port", "port", {"network_id": network}),
+        (admin.network, "/routers", "router", "router", {}),
+        (admin.network, "/security-groups", "security_group", "security group", {}),
+        (admin.compute, "/flavors", "flavor", "flavor", {"ram": 64, "vcpus": 1, "disk": 1}),
+        (admin.compute, "/os-keypairs", "keypair", "key pair", {"public_key": PUBLIC_KEY}),
+        (admin.compute, "/os-aggregates", "aggregate", "host aggregate", {}),
+        (admin.compute, "/os-server-groups", "server_group", "server group", {"policy": "affinity"}),
+        (admin.volume, "/types", "volume_type", "volume type", {}),
+    ]
+    for api, path, envelope, noun, attributes in kinds:
+        name = f"my-{envelope}-1"
+        created = api.create(path, **{envelope: {"name": name, **attributes}})
+        api("DELETE", f"{path}/{created.get('id', name)}")
+
+        assert sentences(node, name) == [f"admin created {noun} {name}", f"admin deleted {noun} {name}"]
+
+
+def test_related_resources_and_old_names_are_recorded(node, admin):
+    ada = new_user(admin, "ada", "lab")
+    server, volume = ada.new_server("db"), ada.new_volume("ledger")
+    for kind in ("snapshot", "backup"):
+        copy = ada.volume.create(f"/{kind}s", **{kind: {"name": "monday", "volume_id": volume}})["id"]
+        wait_for(ada.volume, f"/{kind}s/{copy}", "available")
+        ada.volume("DELETE", f"/{kind}s/{copy}")
+    wait_for(ada.volume, f"/volumes/{volume}", "available")
+    ada.compute.create(f"/servers/{server}/os-volume_attachments", volumeAttachment={"volumeId": volume})
+    wait_for(ada.compute, f"/servers/{server}", "ACTIVE")
+    ada.compute("DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
+    wait_for(ada.compute, f"/servers/{server}", "ACTIVE")
+    ada.compute("PUT", f"/servers/{server}", json={"server": {"name": "db2"}})
+    admin.compute("POST", f"/servers/{server}/action", json={"os-stop": None})
+
+    group = ada.network.create("/security-groups", security_group={"name": "front"})["id"]
+    rule = {"security_group_id": group, "direction": "ingress"}
+    rule = ada.network.create("/security-group-rules", security_group_rule=rule)["id"]
+    ada.network("DELETE", f"/security-group-rules/{rule}")
+    [public] = ada.network("GET", "/networks?router:external=true").json()["networks"]
+    floating = ada.network.create("/floatingips", floatingip={"floating_network_id": public["id"]})
+    ada.network("DELETE", f"/floatingips/{floating['id']}")
+    ada.image("DELETE", f"/images/{ada.new_image('golden')}")
+
+    expected = {
+        "admin granted role member on project lab to user ada",
+        "ada created snapshot monday of volume ledger",
+        "ada deleted snapshot monday",
+        "ada created backup monday of volume ledger",
+        "ada deleted backup monday",
+        "ada attached volume ledger to server db",
+        "ada detached volume ledger from server db",
+        "ada renamed server db to db2",
+        "admin stopped server db2 (project lab)",
+        "ada added a rule to security group front",
+        "ada removed a rule from security group front",
+        f"ada deleted floating IP {floating['floating_ip_address']}",
+        "ada uploaded the data of image golden",
+        "ada deleted image golden",
+    }
+    assert expected - set(sentences(node, "lab")) == set()
+
+
+def test_a_refusal_names_only_what_the_caller_may_read(node, admin):
+    owner = new_user(admin, "olga", "hidden-project")
+    reader = new_user(admin, "rita", "hidden-project", "reader")
+    stranger = new_user(admin, "sam", "elsewhere")
+    server, volume = owner.new_server("hidden-server"), owner.new_volume("hidden-volume")
+    image = owner.new_image("hidden-image")
+    network = owner.network.create("/networks", network={"name": "hidden-network"})["id"]
+    user = admin.identity.create("/users", user={"name": "hidden-user"})["id"]
+    offered = {"volume_id": owner.new_volume("hidden-offer"), "name": "hidden-transfer"}
+    transfer = owner.volume.create("/volume-transfers", transfer=offered)["id"]
+    public = admin.new_image("for-everyone", visibility="public")
+
+    for caller in (reader, stranger):
+        refused = [
+            caller.compute.send("DELETE", f"/servers/{server}"),
+            caller.volume.send("DELETE", f"/volumes/{volume}"),
+            caller.image.send("DELETE", f"/images/{image}"),
+            caller.network.send("DELETE", f"/networks/{network}"),
+            caller.image.send("DELETE", f"/images/{public}"),
+            caller.identity.send("POST", f"/users/{user}/application_credentials", json={"application_credential": {}}),
+            caller.volume.send("POST", f"/volume-transfers/{transfer}/accept", json={"accept": {"auth_key": "wrong"}}),
+            caller.volume.send("POST", "/snapshots", json={"snapshot": {"name": "copy", "volume_id": volume}}),
+        ]
+        assert not any(response.ok for response in refused)
+
+    kinds = ["server", "volume", "image", "network"]
+    named = [f"rita tried to delete {kind} hidden-{kind}" for kind in kinds]
+    assert sentences(node, "user=rita", "DELETE")[:4] == named
+    assert f"sam tried to delete server {server}" in sentences(node, "user=sam")
+    assert "sam tried to delete image for-everyone" in sentences(node, "user=sam")
+    assert "sam tried to create snapshot copy of a volume" in sentences(node, "user=sam")
+    assert server in stranger.trail() and "hidden-" not in stranger.trail()
+    assert "hidden-user" not in owner.trail()
+
+
+def test_a_failed_launch_has_the_requested_name(node, admin):
+    body = {"name": "no-image", "imageRef": str(uuid.UUID(int=1)), "flavorRef": "1", "networks": "none"}
+    assert admin.compute.send("POST", "/servers", json={"server": body}).status_code == 400
+
+    assert sentences(node, "no-image") == ["admin tried to launch server no-image"]
