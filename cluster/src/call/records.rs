@@ -47,7 +47,8 @@ impl tonic::server::UnaryService<RecordCount> for Service {
     type Future = Pin<Box<dyn Future<Output = Result<tonic::Response<Response>, Status>> + Send>>;
 
     fn call(&mut self, request: tonic::Request<RecordCount>) -> Self::Future {
-        let (membership, caller) = (self.membership.clone(), self.caller.clone());
+        let membership = self.membership.clone();
+        let caller = self.caller.clone();
         Box::pin(async move {
             let RecordCount { replicas, policies } = request.get_ref();
             let resource = format!("replicas={replicas} {}", policies.join(" "));

@@ -104,7 +104,8 @@ pub fn wanted(placement: &Placement) -> Vec<Wanted> {
     for (index, policy) in placement.policies() {
         let ring = policy.ring.clone();
         let holder = placement.record_holder(policy);
-        let (blocks, records) = (ring.replicas(), holder.record_replicas());
+        let blocks = ring.replicas();
+        let records = holder.record_replicas();
         let name = |what: &str| format!("{} {what}", policy.name);
         all.push(Wanted {
             name: name("records"),

@@ -29,7 +29,9 @@ impl Store {
         condition: Precondition,
     ) -> Result<ObjectRecord, StoreError> {
         let record = staged.record(object.clone());
-        let (path, policy, inline) = (staged.path.clone(), staged.policy, std::mem::take(&mut staged.inline));
+        let path = staged.path.clone();
+        let policy = staged.policy;
+        let inline = std::mem::take(&mut staged.inline);
         let change = Change { path, policy, inline, at: None, given: object.timestamp, condition };
         let store = self.clone();
         self.finish_even_if_dropped(async move {

@@ -350,7 +350,9 @@ impl Upload {
         };
         let (hashed, next) = oneshot::channel();
         self.md5 = Some(Md5Chain::Pending(next));
-        let (store, policy, owner) = (self.blocks.store.clone(), self.blocks.policy, self.stored_owner());
+        let store = self.blocks.store.clone();
+        let policy = self.blocks.policy;
+        let owner = self.stored_owner();
         let id = (self.blocks.data, self.blocks.begun);
         self.blocks.begun += 1;
         let cipher = self.cipher().filter(|_| !md5.is_off()).cloned();

@@ -78,7 +78,8 @@ impl Fragments {
     }
 
     pub(in crate::store) fn require_devices(&self) -> Result<(), StoreError> {
-        let (code, devices) = (self.codec.code(), self.replicas.len());
+        let code = self.codec.code();
+        let devices = self.replicas.len();
         if devices < code.fragments() {
             let needed = code.fragments();
             return Err(StoreError::Unavailable(format!(

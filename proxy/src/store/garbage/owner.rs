@@ -90,7 +90,8 @@ mod tests {
         let object = ObjectPath::new("a", "b", ">key");
         let version = ObjectPath::new("a", "\0versions\0b", "\0>key\x00007");
         let part = owner(&ObjectPath::new("\0parts\0a", "b", "id\x0000007"), &object);
-        let (record, blocks) = (PolicyIndex(12), PolicyIndex(1));
+        let record = PolicyIndex(12);
+        let blocks = PolicyIndex(1);
 
         for owner in [object, version, part] {
             let stored = stored_owner(&owner, record, blocks);

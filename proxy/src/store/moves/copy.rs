@@ -99,7 +99,8 @@ impl Drop for CopiedBlocks {
             return;
         }
 
-        let (store, policy) = (self.store.clone(), self.policy);
+        let store = self.store.clone();
+        let policy = self.policy;
         runtime.spawn(async move {
             if let Err(error) = store.delete_extents(policy, &extents).await {
                 tracing::debug!(%error, "failed to delete an unused copy; the garbage collector will");
@@ -133,7 +134,9 @@ impl Store {
         // After a failure, the writes in flight end before their blocks are deleted.
         let has_failed = AtomicBool::new(false);
         let copy_block = |(extent, block): (Extent, u32)| {
-            let (source, owner, has_failed) = (&source, &owner, &has_failed);
+            let source = &source;
+            let owner = &owner;
+            let has_failed = &has_failed;
             let id = (copy.mask.id(extent.data), block);
             copy.note_begun(id.0, block);
             async move {
@@ -158,7 +161,8 @@ impl Store {
         owner: &ObjectPath,
         (to, data): (PolicyIndex, DataId),
     ) -> Result<(), StoreError> {
-        let (len, block) = (piece.block_len, piece.block);
+        let len = piece.block_len;
+        let block = piece.block;
         let _memory = self.moves.memory.acquire_many(len as u32).await;
         let content = self.read_piece(source.record, source.policy, piece).await?;
         if content.len() != len {

@@ -249,7 +249,8 @@ impl Store {
             let Some(bucket) = self.find_bucket(path.account(), path.container()).await? else {
                 return Ok(());
             };
-            let (from, to) = (location.blocks(bucket.policy), data_policy(&bucket));
+            let from = location.blocks(bucket.policy);
+            let to = data_policy(&bucket);
             if location.class.is_some() || from == to {
                 return Ok(());
             }

@@ -167,7 +167,8 @@ impl Store {
         let relocation = Box::pin(self.copy_version((record_path, policy), source, target, throttle)).await?;
         drop(object);
 
-        let (store, path) = (self.clone(), path.clone());
+        let store = self.clone();
+        let path = path.clone();
         let commit = self.finish_even_if_dropped(async move {
             match id {
                 Some(id) => store.relocate_version(&path, policy, id, &relocation).await?,

@@ -44,7 +44,8 @@ impl Store {
     /// transitions, and of each move that has no rate of its own.
     pub fn run_moves(self: &Arc<Self>, rate: u64, stop: &watch::Receiver<bool>) {
         self.moves.rate.store(rate, Ordering::Relaxed);
-        let (store, mut stop) = (self.clone(), stop.clone());
+        let store = self.clone();
+        let mut stop = stop.clone();
         tokio::spawn(async move {
             tokio::select! {
                 biased;
