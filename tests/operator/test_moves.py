@@ -12,7 +12,7 @@ from framework.prediction import Disk, destroy, killed, pulled
 from framework.workloads import Churn, Ledger
 from mixed_disks import Machine, holders, refusal
 from sites import ACCOUNT, CUSTOMER_KEY, LOCKED, OWNER, STRANGER, B, Site
-from stores import configure, findings, summary
+from stores import assert_stored, configure, findings, summary
 
 MOVE = ("bucket", "move")
 LARGE = random.Random(1).randbytes(300_000)
@@ -230,6 +230,9 @@ def test_only_an_administrator_moves_a_bucket_and_only_where_it_can_go(site):
     assert "To move from scratch to cold: 1 object" in site.run("bucket move data --to cold")
     assert classes(site) == {"risky": ["COLD"]}
 
+    assert "is in Policy-0. Moved 1 object" in site.run("bucket move data --to STANDARD")
+    assert classes(site) == {"risky": ["STANDARD"]}
+
 
 @long
 def test_blocks_really_change_disks_and_a_failed_disk_is_reported(new_node, disk):
@@ -328,6 +331,33 @@ def test_a_grown_store_survives_two_disks_after_a_move_with_a_crash(new_node, di
     assert ledger.unreadable(node) == {}
     with pulled(disks[1:3]):
         assert ledger.unreadable(node) == {}
+
+
+@long
+def test_a_crash_while_records_get_more_replicas_loses_nothing(new_node):
+    node = new_node().up("--services", "none", "--devices", 6, "--erasure", "2+1")
+    objects = {f"/small/{number}": random.Random(number).randbytes(16_000) for number in range(200)}
+    node.swift()("PUT", "/small")
+    for path, content in objects.items():
+        node.swift()("PUT", path, data=content)
+    raise_records = ("cluster", "set-replicas", 5, "--records", "--policy=Policy-0")
+
+    # At this rate the backfill takes several seconds.
+    node.configure("storage.repair", rate=64 << 10).restart()
+    with ThreadPoolExecutor() as pool:
+        raising = pool.submit(node.cli, *raise_records, check=False)
+        wait_until("the ring has grown", lambda: "records in 5" in node.cli("cluster", "policy", "list").stdout)
+        node.kill()
+        assert raising.result().returncode != 0, "the backfill has ended before the crash"
+
+    node.configure("storage.repair", rate=1 << 30).up()
+    assert_stored(node, objects)
+    node.cli(*raise_records)
+
+    node.kill()
+    for device in "d1", "d2":
+        shutil.rmtree(node.folder / device)
+    assert_stored(node.up(), objects)
 
 
 @long

@@ -100,9 +100,10 @@ impl S3Front {
         respond(Vec::from_iter(self.store.move_report(account_of(&bucket), name_of(&bucket)).await?))
     }
 
-    /// The named policy, if the bucket may move there.
+    /// The policy with this name or storage class, if the bucket may move there.
     fn move_target(&self, bucket: &Directory, name: &str) -> Result<PolicyIndex, S3Error> {
         let policies = self.store.policies();
+        let name = policy_of(&policies, name).map_or(name, |policy| policies.name(policy));
         let Some((to, _)) = policies.find(name).filter(|(_, policy)| !policy.deprecated) else {
             let usable = policies.iter().filter(|(_, policy)| !policy.deprecated);
             let names = usable.map(|(_, policy)| policy.name.as_str()).collect::<Vec<_>>().join(", ");

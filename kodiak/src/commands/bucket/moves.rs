@@ -74,9 +74,16 @@ pub fn run(arguments: Move) -> Result<()> {
     };
 
     // Waiting for a move, or changing its rate, needs no checks, and must work while a node is down.
-    let is_running = |report: &MoveReport| !report.finished && report.to.eq_ignore_ascii_case(to);
-    if arguments.dry_run || !client.reports(Some(bucket))?.iter().any(is_running) {
-        prepare(&arguments, &folder, &client.plan(bucket, to)?)?;
+    let reports = if arguments.dry_run { Vec::new() } else { client.reports(Some(bucket))? };
+    let is_running = |policy: &str| {
+        reports.iter().any(|report| !report.finished && report.to.eq_ignore_ascii_case(policy))
+    };
+    if !is_running(to) {
+        // If `to` is a storage class, such as STANDARD, only the plan names its policy.
+        let plan = client.plan(bucket, to)?;
+        if !is_running(&plan.to) {
+            prepare(&arguments, &folder, &plan)?;
+        }
     }
     if arguments.dry_run { Ok(()) } else { start(&arguments, &client, bucket, to) }
 }
