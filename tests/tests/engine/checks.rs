@@ -4,7 +4,7 @@ use crate::model::{Name, Register, Value};
 use crate::mount::Mount;
 use crate::small::used;
 use crate::workload::{PART, Run, elements, text};
-use crate::{BALLAST, BUCKETS, ERASURE_INLINE_MAX, MIB, RESERVE, VERSIONED, until};
+use crate::{BALLAST, ERASURE_INLINE_MAX, LOCKED, MIB, RESERVE, is_versioned, until};
 
 impl Run {
     fn get(&self, name: &Name) -> Value {
@@ -21,8 +21,8 @@ impl Run {
 
     fn check_listings(&mut self) {
         let mut names = Vec::new();
-        for bucket in BUCKETS {
-            let query = if bucket == VERSIONED { "versions" } else { "list-type=2" };
+        for bucket in self.buckets() {
+            let query = if is_versioned(bucket) { "versions" } else { "list-type=2" };
             let page = self.require("GET", &format!("{bucket}?{query}"), "");
             assert_eq!(elements(text(&page), "IsTruncated"), ["false"]);
 
@@ -36,12 +36,23 @@ impl Run {
         self.model.listed(&names);
     }
 
-    /// Every acknowledged write is listed and readable, and nothing that was deleted is.
+    /// A version in the locked bucket refuses a delete that does not bypass its retention.
+    fn check_lock(&self, name: &Name) {
+        let register = &self.model.registers[name];
+        if name.bucket == LOCKED && register.must_exist() && matches!(register.value, Value::Object(_)) {
+            let response = self.cluster.coordinator().call("DELETE", &name.to_string(), "");
+            let is_refused = response.status == 403 && text(&response).contains("GOVERNANCE retention");
+            assert!(is_refused, "DELETE {name}: {} {}", response.status, text(&response));
+        }
+    }
+
+    /// Every acknowledged write is listed and readable, and nothing that was deleted is. Locks hold.
     pub fn check_contents(&mut self) {
         self.check_listings();
         for name in self.model.names(|_| true) {
             let value = self.get(&name);
             self.model.read(&name, value);
+            self.check_lock(&name);
         }
         for key in self.model.histories.keys() {
             let value = self.get(key);

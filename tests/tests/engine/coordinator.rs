@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Request;
+use http::request::Builder;
 use http_body_util::BodyExt;
 use kodiak_auth::{ClusterSecret, FixedUser, FixedUsers, Secret, TokenLife};
 use kodiak_proxy::http::{Front, RequestBody, RequestContext};
@@ -81,8 +82,17 @@ impl Coordinator {
 
     /// Sends an S3 request.
     pub fn call(&self, method: &str, target: &str, body: impl Into<Bytes>) -> Answer {
-        let body = body.into();
-        let request = Request::builder()
+        self.call_with(Request::builder(), method, target, body.into())
+    }
+
+    /// Sends an S3 request that bypasses governance retention.
+    pub fn call_with_bypass(&self, method: &str, target: &str, body: impl Into<Bytes>) -> Answer {
+        let request = Request::builder().header("x-amz-bypass-governance-retention", "true");
+        self.call_with(request, method, target, body.into())
+    }
+
+    fn call_with(&self, request: Builder, method: &str, target: &str, body: Bytes) -> Answer {
+        let request = request
             .method(method)
             .uri(format!("/{target}"))
             .header("authorization", format!("Bearer {}", self.token))

@@ -43,7 +43,12 @@ const ERASURE_INLINE_MAX: usize = 16 << 10;
 const PLAIN: &str = "plain";
 const VERSIONED: &str = "versioned";
 const ENCRYPTED: &str = "encrypted";
-const BUCKETS: [&str; 3] = [PLAIN, VERSIONED, ENCRYPTED];
+/// Its default retention is in governance mode, which [`Run::delete`] bypasses.
+const LOCKED: &str = "locked";
+
+fn is_versioned(bucket: &str) -> bool {
+    bucket == VERSIONED || bucket == LOCKED
+}
 
 fn is_long() -> bool {
     std::env::var("KODIAK_LONG_TESTS").is_ok_and(|value| value == "1")
@@ -114,15 +119,15 @@ fn every_fault_in_random_order_matches_the_model() {
 fn every_fault_during_moves_matches_the_model() {
     for_seeds_in(&Layout::MOVING, 0..1, 0..9, |run| {
         inject_every_fault(run);
-        println!("{} moves", run.moves);
-        assert!(run.moves > 0);
+        println!("moves: {:?}", run.moves);
+        assert_eq!(run.moves.len(), run.buckets().len(), "nothing has moved in some bucket");
     });
 }
 
 #[test]
 fn a_power_cut_at_each_write_and_sync_of_a_move_loses_nothing() {
     for_seeds_in(&Layout::MOVING, 1..2, 0..3, |run| {
-        for bucket in BUCKETS {
+        for bucket in run.buckets() {
             let name = run.name_in(bucket);
             let body = run.body(INLINE_MAX + 1);
             assert!(run.put_at(name, body));
@@ -142,7 +147,8 @@ fn a_power_cut_at_each_write_and_sync_of_a_move_loses_nothing() {
             was_cut
         });
         assert!(cuts.last() > Some(10));
-        assert!(run.moves >= names.len() as u64);
+        assert!(run.moves.values().sum::<usize>() >= names.len());
+        assert!(run.moves.contains_key(LOCKED));
     });
 }
 

@@ -96,7 +96,7 @@ impl Model {
     }
 
     pub fn failed(&mut self, name: Name, value: Value) {
-        if name.bucket == crate::VERSIONED && name.version.is_none() {
+        if crate::is_versioned(name.bucket) && name.version.is_none() {
             self.histories.entry(name).or_default().undecided.push(value);
         } else {
             self.registers.entry(name).or_default().undecided.push(value);

@@ -23,7 +23,7 @@ impl Run {
             match self.cluster.coordinator().move_version(name, PolicyIndex(to)) {
                 Ok(false) => {}
                 Ok(true) => {
-                    self.moves += 1;
+                    *self.moves.entry(name.bucket).or_default() += 1;
                     return true;
                 }
                 Err(error) => {

@@ -1,6 +1,6 @@
 //! The client's operations. Each records its result in the model.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::LazyLock;
 
@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 
 use crate::cluster::{Cluster, Layout};
 use crate::model::{Model, Name, Register, Value};
-use crate::{BUCKETS, ENCRYPTED, ERASURE_INLINE_MAX, MIB, RESERVE, VERSIONED};
+use crate::{ENCRYPTED, ERASURE_INLINE_MAX, LOCKED, MIB, PLAIN, RESERVE, VERSIONED, is_versioned};
 
 /// S3's least size of a part that is not the last.
 pub const PART: usize = 5 << 20;
@@ -61,8 +61,8 @@ pub struct Run {
     pub in_outage: bool,
     /// The number of writes and deletes so far.
     pub changes: u64,
-    /// The number of moves that have succeeded.
-    pub moves: u64,
+    /// The number of moves that have succeeded, by bucket.
+    pub moves: BTreeMap<&'static str, usize>,
     /// By the upload's URL.
     completions: HashMap<String, Completion>,
 }
@@ -78,7 +78,7 @@ impl Run {
             random,
             in_outage: false,
             changes: 0,
-            moves: 0,
+            moves: BTreeMap::new(),
             completions: HashMap::new(),
         };
 
@@ -86,12 +86,26 @@ impl Run {
         let encryption = "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault>\
             <SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault></Rule>\
             </ServerSideEncryptionConfiguration>";
-        for bucket in BUCKETS {
+        let lock = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>\
+            <Rule><DefaultRetention><Mode>GOVERNANCE</Mode><Years>1</Years></DefaultRetention></Rule>\
+            </ObjectLockConfiguration>";
+        for bucket in run.buckets() {
             run.require("PUT", bucket, "");
+            if is_versioned(bucket) {
+                run.require("PUT", &format!("{bucket}?versioning"), versioning);
+            }
+            if bucket == LOCKED {
+                run.require("PUT", &format!("{bucket}?object-lock"), lock);
+            }
         }
-        run.require("PUT", &format!("{VERSIONED}?versioning"), versioning);
         run.require("PUT", &format!("{ENCRYPTED}?encryption"), encryption);
         run
+    }
+
+    /// Only the layouts in which versions move have a locked bucket.
+    pub fn buckets(&self) -> Vec<&'static str> {
+        let locked = self.cluster.layout.needed_when_moved.map(|_| LOCKED);
+        [PLAIN, VERSIONED, ENCRYPTED].into_iter().chain(locked).collect()
     }
 
     /// Sends a request that has to succeed.
@@ -128,7 +142,7 @@ impl Run {
             self.model.failed(name, value);
             return false;
         };
-        let version = (name.bucket == VERSIONED)
+        let version = is_versioned(name.bucket)
             .then(|| response.headers["x-amz-version-id"].to_str().unwrap().to_owned());
         self.model.acknowledged(Name { version, ..name }, value);
         true
@@ -146,7 +160,7 @@ impl Run {
     }
 
     pub fn name(&mut self) -> Name {
-        let bucket = *BUCKETS.choose(&mut self.random).unwrap();
+        let bucket = *self.buckets().choose(&mut self.random).unwrap();
         self.name_in(bucket)
     }
 
@@ -191,7 +205,7 @@ impl Run {
     }
 
     pub fn abort_uploads(&mut self) {
-        for bucket in BUCKETS {
+        for bucket in self.buckets() {
             for upload in elements(text(&self.require("GET", &format!("{bucket}?uploads"), "")), "Upload") {
                 let target = format!(
                     "{bucket}/{}?uploadId={}",
@@ -218,26 +232,27 @@ impl Run {
     }
 
     pub fn put_delete_marker(&mut self) {
-        let name = self.name_in(VERSIONED);
+        let is_locked = self.buckets().contains(&LOCKED) && self.random.random();
+        let name = self.name_in(if is_locked { LOCKED } else { VERSIONED });
         let response = self.attempt("DELETE", &name.to_string(), Bytes::new());
         self.record(name, Value::DeleteMarker, response);
     }
 
-    /// Deletes objects and versions. A full disk is no excuse for a failure.
+    /// Deletes objects and versions, even locked ones. A full disk is no excuse for a failure.
     pub fn delete(&mut self, names: &[Name]) {
         let element = |name: &&Name| {
             let version = name.version.as_ref().map(|id| format!("<VersionId>{id}</VersionId>"));
             format!("<Object><Key>{}</Key>{}</Object>", name.key, version.unwrap_or_default())
         };
-        for bucket in BUCKETS {
+        for bucket in self.buckets() {
             let names: Vec<&Name> = names.iter().filter(|name| name.bucket == bucket).collect();
             let response = match names[..] {
                 [] => continue,
-                [name] => self.cluster.coordinator().call("DELETE", &name.to_string(), ""),
+                [name] => self.cluster.coordinator().call_with_bypass("DELETE", &name.to_string(), ""),
                 _ => {
                     let objects: String = names.iter().map(element).collect();
                     let document = format!("<Delete><Quiet>true</Quiet>{objects}</Delete>");
-                    self.cluster.coordinator().call("POST", &format!("{bucket}?delete"), document)
+                    self.cluster.coordinator().call_with_bypass("POST", &format!("{bucket}?delete"), document)
                 }
             };
 

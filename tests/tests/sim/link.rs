@@ -101,7 +101,17 @@ macro_rules! send {
     };
 }
 
-kodiak_storage_api::relay!(Link, send, {
+macro_rules! send_with_mistakes {
+    ($link:ident, write_block($device:ident, $block:ident)) => {{
+        let block = $link.world.before_block_write($block).await;
+        send!($link, write_block($device, block))
+    }};
+    ($link:ident, $method:ident($($argument:ident),*)) => {
+        send!($link, $method($($argument),*))
+    };
+}
+
+kodiak_storage_api::relay!(Link, send_with_mistakes, {
     fn device(&self, name: &str) -> Option<DeviceIndex> {
         (name == "d1").then_some(DeviceIndex(0))
     }

@@ -99,7 +99,7 @@ impl Process {
         let collector = self.store.collector(&node, &device, (&jobs, RATE));
         let grace = match self.world.mutation.plane {
             Mistake::ShortGrace => Duration::ZERO,
-            Mistake::None | Mistake::EarlyHandBack => GRACE,
+            _ => GRACE,
         };
         tasks.spawn(async move {
             loop {

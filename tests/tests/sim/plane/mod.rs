@@ -52,6 +52,10 @@ pub enum Mistake {
     ShortGrace,
     /// A device drops what has moved away before those have it to whom it has moved.
     EarlyHandBack,
+    /// A moved block does not name its record's policy, so the collector looks for the record in the block's policy.
+    OwnerWithoutPolicy,
+    /// A move deletes the old blocks while it writes the copy, although it can still fail.
+    FreeBeforeCommit,
 }
 
 /// What has moved data in a run.

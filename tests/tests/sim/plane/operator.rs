@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kodiak_cluster::change::{Standings, apply, apply_around};
+use kodiak_cluster::change::{RecordCount, Standings, apply, apply_around};
 use kodiak_cluster::message::{DeviceRoom, NodeStatus};
 use kodiak_cluster::{
     BootId, Change, ClusterId, ClusterMap, Digest, DiskId, Epoch, KeyDigest, Member, MemberDevice,
@@ -21,6 +21,8 @@ use super::Plane;
 
 /// Partitions become more until there are 2^so many.
 const MAX_POWER: u8 = 6;
+/// Record rings that cannot grow in about ten seconds are left to the other changes.
+const GROWTH_ATTEMPTS: usize = 40;
 /// The rings do not look at the time.
 const NOW: u64 = 1_700_000_000;
 
@@ -73,7 +75,8 @@ pub fn found(machines: usize, up: usize, replicas: u16, protection: Protection) 
 
 /// Adds an erasure-coded policy.
 pub fn add_policy(map: &ClusterMap, name: &str, protection: Protection) -> ClusterMap {
-    let (name, mode) = (name.to_owned(), Mode::Strict);
+    let name = name.to_owned();
+    let mode = Mode::Strict;
     let policy = NewPolicy { name, protection, replicas: 0, part_power: None, default: false, mode };
     apply(map, &Change::AddPolicy(policy), NOW).expect("a change").expect("another map")
 }
@@ -110,6 +113,29 @@ impl Plane {
             changes += 1;
         }
         Ok(changes)
+    }
+
+    /// Gives policies record rings, and grows those as soon as the nodes allow. Then it does what [`Plane::operate`] does.
+    pub(super) async fn raise_records(
+        self: Arc<Self>,
+        map: ClusterMap,
+        count: RecordCount,
+    ) -> Result<usize, String> {
+        let world = &self.world;
+        let pause = || sleep(Duration::from_millis(world.random(|random| random.random_range(50..500))));
+        pause().await;
+        let mut map = count.apply(&map).expect("a raise").expect("another map");
+        world.publish(rings(&map));
+
+        for _ in 0..GROWTH_ATTEMPTS {
+            pause().await;
+            if let Ok(Some(grown)) = apply_around(&map, &Change::Settle, NOW, &self.standings(&map)) {
+                map = grown;
+                world.publish(rings(&map));
+                break;
+            }
+        }
+        self.operate(map).await
     }
 
     /// What the machines would answer now.

@@ -11,8 +11,6 @@ use super::ACCOUNT;
 use crate::world::World;
 
 const WATCH_EVERY: Duration = Duration::from_millis(500);
-/// Of three replicas.
-const MAJORITY: usize = 2;
 /// The listing field of a version whose class a client or a rule has chosen.
 const OWN_CLASS: &str = "-class";
 
@@ -65,10 +63,18 @@ impl Disks {
     }
 
     /// The committed records that name an upload of which no disk has a block.
-    fn without_blocks(&self) -> impl Iterator<Item = &Newest> {
-        let committed = self.records.values().filter(|newest| newest.holders >= MAJORITY);
+    fn without_blocks(&self, majority: usize) -> impl Iterator<Item = &Newest> {
+        let committed = self.records.values().filter(move |newest| newest.holders >= majority);
         committed.filter(|newest| newest.uploads().iter().any(|data| !self.uploads.contains_key(data)))
     }
+}
+
+/// The most replicas that the newest rings give to any record.
+pub(super) fn record_replicas(world: &World) -> usize {
+    let maps = world.maps.lock();
+    let rings = maps.last().expect("rings");
+    let each = rings.policies().map(|(_, policy)| rings.record_holder(policy).record_replicas());
+    each.max().expect("a policy")
 }
 
 /// Returns only if a committed record has lost its blocks. A later overwrite would hide that from the final checks.
@@ -77,12 +83,13 @@ pub(super) async fn watch(world: &World) -> String {
     loop {
         sleep(WATCH_EVERY).await;
         let disks = Disks::read(world).await;
+        let majority = record_replicas(world) / 2 + 1;
 
         // The disks are read one after another, so only a second finding counts.
-        if let Some(lost) = disks.without_blocks().find(|newest| suspects.contains(&newest.stamp)) {
+        if let Some(lost) = disks.without_blocks(majority).find(|newest| suspects.contains(&newest.stamp)) {
             return format!("the blocks of {:?} are deleted: {:?}", lost.path, lost.record);
         }
-        suspects = disks.without_blocks().map(|newest| newest.stamp).collect();
+        suspects = disks.without_blocks(majority).map(|newest| newest.stamp).collect();
     }
 }
 

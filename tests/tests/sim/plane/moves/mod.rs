@@ -5,14 +5,17 @@
 mod blocks;
 mod client;
 mod histories;
+mod mistakes;
+mod parts;
 mod unchanged;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use kodiak_cluster::ClusterMap;
+use kodiak_cluster::change::RecordCount;
 use kodiak_storage_api::{ObjectPath, PolicyIndex, Protection};
 use kodiak_tests::scaled;
 use kodiak_tests::workload::{Api, ERASURE_POLICY, Mover, REPLICATED_POLICY, Session, Transport};
@@ -21,13 +24,13 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::histories::Cluster;
-use super::{Plane, begin_with, machine, operator};
+use super::{Mistake, Plane, begin_with, machine, operator};
 use crate::world::{Mutation, PROXIES};
 use crate::{LIMIT, seeds};
 use client::{Client, Listed};
 
 const ACCOUNT: &str = "AUTH_test";
-/// One of them is in no ring at first.
+/// In most runs, one of them is in no ring at first.
 const NODES: usize = 5;
 /// By policy index.
 const POLICIES: [&str; 2] = [REPLICATED_POLICY, ERASURE_POLICY];
@@ -44,9 +47,18 @@ struct Moves {
     with_their_bucket: u64,
 }
 
+/// What sets a run apart from the usual one.
+#[derive(Clone, Copy, Default)]
+struct Setup {
+    mistake: Mistake,
+    /// While the clients work, both policies get record rings with a replica on every node.
+    raises_records: bool,
+}
+
 /// A running cluster with both policies.
 struct Run {
     seed: u64,
+    setup: Setup,
     plane: Arc<Plane>,
     map: ClusterMap,
     cluster: Arc<Cluster>,
@@ -57,12 +69,15 @@ struct Run {
 }
 
 impl Run {
-    async fn start(seed: u64) -> Result<Run, String> {
-        let mut map = operator::found(NODES, NODES - 1, 3, Protection::Replicated);
+    async fn start(seed: u64, setup: Setup) -> Result<Run, String> {
+        // With every node in the rings, the records go from three replicas to five in one step.
+        let up = if setup.raises_records && seed % 4 < 2 { NODES } else { NODES - 1 };
+        let mut map = operator::found(NODES, up, 3, Protection::Replicated);
         map.policies[0].name = REPLICATED_POLICY.into();
         let code = Protection::Erasure("2+1".parse().expect("a code"));
         let map = operator::add_policy(&map, ERASURE_POLICY, code);
-        let plane = begin_with(seed, Mutation::default(), NODES, &map).await;
+        let mutation = Mutation { plane: setup.mistake, ..Mutation::default() };
+        let plane = begin_with(seed, mutation, NODES, &map).await;
 
         let mut tasks = JoinSet::new();
         for node in 0..NODES {
@@ -73,16 +88,31 @@ impl Run {
         }
         sleep(Duration::from_millis(1)).await;
 
+        // The first move would create it. If a fault interrupts that, its hidden account need not exist in the end.
+        let store = plane.world.proxy();
+        let created = store.create_container("\0moves", "buckets", PolicyIndex(0), Vec::new()).await;
+        created.map_err(|error| error.to_string())?;
+
         let cluster = Arc::new(Cluster::new(plane.world.clone()));
         tasks.spawn(cluster.clone().restart_jobs());
         let client = Client::log_in(plane.world.clone(), cluster.clone()).await;
         let mover = Mover::new(Session::log_in(cluster.clone(), "test:admin", "testing").await?);
-        Ok(Run { seed, plane, map, cluster, client, mover, moved_singly: AtomicU64::new(0), _tasks: tasks })
+        Ok(Run {
+            seed,
+            setup,
+            plane,
+            map,
+            cluster,
+            client,
+            mover,
+            moved_singly: AtomicU64::new(0),
+            _tasks: tasks,
+        })
     }
 
-    /// Three of four seeds have faults.
+    /// Three of four seeds have faults. Of those that raise records only half do, because more requests fail there.
     fn has_faults(&self) -> bool {
-        !self.seed.is_multiple_of(4)
+        !self.seed.is_multiple_of(if self.setup.raises_records { 2 } else { 4 })
     }
 
     fn below(&self, limit: usize) -> usize {
@@ -105,8 +135,10 @@ impl Run {
         if self.has_faults() {
             world.calm.store(false, Relaxed);
             let storm = self.plane.clone().storm(self.map.directory_replicas);
-            let operator = self.plane.clone().operate(self.map.clone());
+            let operator = self.operate();
             faults.spawn(async move { tokio::join!(biased; storm, operator).1 });
+        } else if self.setup.raises_records {
+            faults.spawn(self.operate());
         }
 
         let buckets = [bucket.to_owned()];
@@ -114,7 +146,6 @@ impl Run {
         tokio::select! {
             biased;
             ended = clients => ended?,
-            lost = blocks::watch(world) => return Err(lost),
             _ = movers => unreachable!("the movers never stop"),
             () = self.mover.keep_moving(&buckets) => unreachable!("the administrator never stops"),
         }
@@ -129,6 +160,15 @@ impl Run {
         }
         sleep(QUIET).await;
         Ok(())
+    }
+
+    fn operate(&self) -> BoxFuture<'static, Result<usize, String>> {
+        let plane = self.plane.clone();
+        if !self.setup.raises_records {
+            return Box::pin(plane.operate(self.map.clone()));
+        }
+        let count = RecordCount::new(NODES as u16, POLICIES.map(String::from).to_vec());
+        Box::pin(plane.raise_records(self.map.clone(), count))
     }
 
     async fn move_versions(&self, bucket: &str, is_moved_singly: impl Fn(&str) -> bool) {
@@ -183,25 +223,41 @@ impl Drop for Run {
     }
 }
 
-fn simulate<T>(seed: u64, scenario: impl AsyncFn(&Run) -> Result<T, String>) -> Result<T, String> {
+fn simulate<T>(
+    seed: u64,
+    setup: Setup,
+    scenario: impl AsyncFn(&Run) -> Result<T, String>,
+) -> Result<T, String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    let run = async { scenario(&Run::start(seed).await?).await };
+    let run = async {
+        let run = Run::start(seed, setup).await?;
+        tokio::select! {
+            biased;
+            ended = scenario(&run) => ended,
+            lost = blocks::watch(&run.plane.world) => Err(lost),
+        }
+    };
     let limited = async { timeout(LIMIT, run).await.unwrap_or(Err("it does not end".into())) };
     let result = runtime.expect("a runtime").block_on(limited);
     result.map_err(|error| format!("SIM_SEEDS={seed}..{}: {error}", seed + 1))
 }
 
 /// Runs a scenario for `all` seeds, or for a few in the gate. Returns its results, after all seeds have run.
-fn check_seeds<T>(all: u64, scenario: impl AsyncFn(&Run) -> Result<(T, Moves), String>) -> Vec<T> {
+fn check_seeds<T>(
+    all: u64,
+    setup: Setup,
+    scenario: impl AsyncFn(&Run) -> Result<(T, Moves), String>,
+) -> Vec<T> {
     let mut results = Vec::new();
     let mut failed = Vec::new();
     let mut moved = Moves { singly: 0, with_their_bucket: 0 };
+    let gate_seeds = if setup.raises_records { GATE_SEEDS / 2 } else { GATE_SEEDS };
     for seed in seeds(0..all) {
         // A small sample can move too little by chance. The gate then goes on.
-        if is_gate() && results.len() >= GATE_SEEDS && has_moved(moved, results.len()) {
+        if is_gate() && results.len() >= gate_seeds && has_moved(moved, results.len()) {
             break;
         }
-        match simulate(seed, &scenario) {
+        match simulate(seed, setup, &scenario) {
             Ok((result, moves)) => {
                 results.push(result);
                 moved.singly += moves.singly;

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use kodiak_storage_api::BLOCK_SIZE;
 use kodiak_tests::Answer;
 use kodiak_tests::workload::ERASURE_CLASS;
 use tokio::time::Instant;
 
 use super::client::{CUSTOMER, Headers, Listed, completion, customer_key, elements, text};
-use super::{Moves, Run, check_seeds};
+use super::{Moves, Run, Setup, check_seeds};
 
 const BUCKET: &str = "bucket";
 /// Versions of keys that begin so are moved one by one. The others move with their bucket.
@@ -18,6 +19,9 @@ const STORM: Duration = Duration::from_secs(12);
 const READERS: usize = 2;
 /// Too large for a record under erasure coding, and small enough to be hashed on the simulation's thread.
 const LINES: usize = 1000;
+/// The last count is more than a move copies at once.
+const PART_COUNTS: [usize; 4] = [2, 2, 3, 9];
+const PART_SIZE: usize = 2000;
 const TAGS: &str = "<Tagging><TagSet><Tag><Key>k</Key><Value>v</Value></Tag></TagSet></Tagging>";
 const LOCK: &str =
     "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
@@ -117,6 +121,20 @@ async fn write(run: &Run, key: &str, mut headers: Headers) -> Result<(), String>
     run.client.call("POST", &upload, &customer_key(key), &document).await.map(drop)
 }
 
+/// Writes an object of several blocks for each way to move. Returns the key of the one that moves singly.
+async fn write_blocks(run: &Run) -> Result<String, String> {
+    let singly = format!("{SINGLY}-clear-blocks");
+    for key in [singly.as_str(), "bucket-clear-blocks"] {
+        let mut sizes = vec![PART_SIZE; PART_COUNTS[run.below(PART_COUNTS.len())]];
+        // A part of two blocks is slow. Its parity is computed on another thread, so such a seed may not repeat exactly.
+        if key == singly && run.seed % 7 == 3 {
+            sizes[0] += BLOCK_SIZE;
+        }
+        run.write_parts(BUCKET, key, &sizes).await.map_err(|error| format!("cannot write {key}: {error}"))?;
+    }
+    Ok(singly)
+}
+
 async fn set_versioning(run: &Run, status: &str) -> Result<(), String> {
     let document = format!("<VersioningConfiguration><Status>{status}</Status></VersioningConfiguration>");
     run.client.call("PUT", &format!("{BUCKET}?versioning"), &Headers::new(), &document).await.map(drop)
@@ -133,11 +151,13 @@ async fn fill(run: &Run, kind: Kind) -> Result<(), String> {
     for key in keys() {
         write(run, &key, Headers::new()).await?;
     }
+    let in_blocks = write_blocks(run).await?;
     if kind == Kind::Plain {
         return Ok(());
     }
 
     set_versioning(run, "Enabled").await?;
+    run.client.call("DELETE", &format!("{BUCKET}/{in_blocks}"), &none, "").await?;
     let mut lock = Headers::new();
     if kind == Kind::Locked {
         run.client.call("PUT", &format!("{BUCKET}?object-lock"), &none, LOCK).await?;
@@ -218,7 +238,7 @@ async fn keep_reading(run: &Run, reads: &[Read], end: Instant) -> Result<(), Str
     Ok(())
 }
 
-async fn scenario(run: &Run) -> Result<Moves, String> {
+pub(super) async fn scenario(run: &Run) -> Result<Moves, String> {
     fill(run, KINDS[run.seed as usize % KINDS.len()]).await?;
     let reads = record(run).await?;
 
@@ -236,5 +256,5 @@ async fn scenario(run: &Run) -> Result<Moves, String> {
 
 #[test]
 fn a_move_changes_nothing_but_the_class() {
-    check_seeds(120, async |run| Ok(((), scenario(run).await?)));
+    check_seeds(120, Setup::default(), async |run| Ok(((), scenario(run).await?)));
 }
