@@ -3,6 +3,7 @@
 use kodiak_storage_api::{DirectoryInfo, Entry, ListQuery, NodeError, Replica, Row};
 
 use super::as_account;
+use crate::store::accounts::{Life, owner_of};
 use crate::store::{Store, StoreError, missing_record, pair, quorum};
 
 /// Times a container's row is written again because the container has changed meanwhile.
@@ -12,10 +13,20 @@ impl Store {
     /// Gives the account a container's totals.
     pub(in crate::store) async fn report_totals(&self, info: &DirectoryInfo) -> Result<(), StoreError> {
         let Some((account, container)) = info.directory.name.split_once('/') else { return Ok(()) };
-        let shown = {
+        let show = || async {
             let _lock = self.locks.lock(self.map().container(&info.directory.name).hash).await;
             self.show_container(account, container).await
         };
+
+        let mut shown = show().await;
+        // A creation that failed while the account's replicas were unavailable can leave a container without an account.
+        if shown == Err(StoreError::NoAccount)
+            && info.directory.exists()
+            && self.life(owner_of(account)).await? == Life::Lives
+        {
+            Box::pin(self.create_account(account, Vec::new())).await?;
+            shown = show().await;
+        }
         match shown {
             Err(StoreError::NoAccount) => Ok(()),
             Ok(()) => self.tell_container_of(account).await,

@@ -1,5 +1,6 @@
 //! Three nodes with their background workers, and faults that each test chooses itself.
 
+mod accounts;
 mod full;
 mod moves;
 mod overwrites;
@@ -14,7 +15,8 @@ use kodiak_proxy::store::{NewObject, Precondition, SharedStore, Store, StoreErro
 use kodiak_storage_api::jobs::{Jobs, LocalDevice};
 use kodiak_storage_api::memory::{Faults, MemoryNode};
 use kodiak_storage_api::{
-    DeviceIndex, NodeError, Note, NoteReply, ObjectPath, Placement, PolicyIndex, StorageNode, Timestamp,
+    DeviceIndex, DirectoryKey, NodeError, Note, NoteReply, ObjectPath, Placement, PolicyIndex, StorageNode,
+    Timestamp,
 };
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -40,6 +42,8 @@ struct Script {
     forge: Option<fn(&Note) -> Option<NoteReply>>,
     /// This node serves blocks and listings, but no object records.
     without_records: Option<usize>,
+    /// No node reads or writes the record of this account or container.
+    without_directory: Option<DirectoryKey>,
     minority: Option<Minority>,
     /// The record writes since `minority` was set, by their origins.
     writes: Vec<Timestamp>,
@@ -100,6 +104,14 @@ impl Link {
         Ok(node)
     }
 
+    async fn reach_directory(&self, key: DirectoryKey) -> Result<&MemoryNode, NodeError> {
+        let node = self.reach().await?;
+        if self.network.script.lock().without_directory == Some(key) {
+            return Err(NodeError::Unavailable("the message was lost".into()));
+        }
+        Ok(node)
+    }
+
     fn delay(&self) -> Duration {
         let mut random = self.network.random.lock();
         let latency = Duration::from_millis(random.random_range(0..4));
@@ -126,6 +138,12 @@ macro_rules! pass {
     };
     ($link:ident, read_object($($argument:ident),*)) => {
         $link.reach_records(None).await?.read_object($($argument),*).await
+    };
+    ($link:ident, read_directory($device:ident, $key:ident)) => {
+        $link.reach_directory($key).await?.read_directory($device, $key).await
+    };
+    ($link:ident, write_directory($device:ident, $write:ident)) => {
+        $link.reach_directory($write.key).await?.write_directory($device, $write).await
     };
     ($link:ident, prepare($($argument:ident),*)) => {
         $link.reach_records(None).await?.prepare($($argument),*).await

@@ -88,11 +88,6 @@ impl Run {
         }
         sleep(Duration::from_millis(1)).await;
 
-        // The first move would create it. If a fault interrupts that, its hidden account need not exist in the end.
-        let store = plane.world.proxy();
-        let created = store.create_container("\0moves", "buckets", PolicyIndex(0), Vec::new()).await;
-        created.map_err(|error| error.to_string())?;
-
         let cluster = Arc::new(Cluster::new(plane.world.clone()));
         tasks.spawn(cluster.clone().restart_jobs());
         let client = Client::log_in(plane.world.clone(), cluster.clone()).await;
