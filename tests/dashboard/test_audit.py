@@ -99,7 +99,7 @@ def test_every_route_that_writes_has_a_sentence(start_cloud):
                 requests.request(method, url, headers={"X-Auth-Token": user.token}, json={})
                 sent += 1
 
-    lines = cloud.kodiak("audit", "--all").splitlines()
+    lines = cloud.kodiak("audit", "--sentences", "--all").splitlines()
     assert len(lines) >= sent > 300
     assert [line for line in lines if re.search(" (ran|tried to run) ", line)] == []
 

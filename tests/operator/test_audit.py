@@ -90,8 +90,9 @@ def test_changes_of_the_object_store(node):
     one(trail, action="RevokeLimitedKey", resource=key["access_key"])
     one(trail, action="CreateMasterKey", resource="payroll")
     assert not [it for it in (SECRET, key["secret_key"], api.headers["X-Auth-Token"]) if it in str(trail)]
+    assert re.search(f"success +127.0.0.1 +{user} +s3 CreateBucket photos", node.cli("audit", "photos").stdout)
     line = rf"success +127.0.0.1 +{user} created bucket photos +\[s3 CreateBucket photos\]"
-    assert re.search(line, node.cli("audit", "photos").stdout)
+    assert re.search(line, node.cli("audit", "--sentences", "photos").stdout)
 
 
 def test_logins_name_only_existing_users(node):

@@ -78,7 +78,7 @@ def new_user(admin, name, project, role="member"):
 
 def sentences(node, *terms):
     """The sentences that `kodiak audit` prints, oldest first."""
-    lines = node.cli("audit", "--all", *terms).stdout.splitlines()
+    lines = node.cli("audit", "--sentences", "--all", *terms).stdout.splitlines()
     return [line.split(maxsplit=3)[3].split("  [")[0] for line in reversed(lines)]
 
 

@@ -13,6 +13,7 @@ const PAGE: usize = 1000;
 /// See `kodiak audit --help`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
+  kodiak audit --sentences web
   kodiak audit action=Login result=denied
   kodiak audit photos since=2030-01-31
   kodiak audit --all --json > audit.jsonl")]
@@ -27,6 +28,9 @@ pub struct Audit {
     /// Print every matching entry.
     #[arg(long)]
     all: bool,
+    /// Say what was done in a sentence, as the dashboard does.
+    #[arg(long, conflicts_with = "json")]
+    sentences: bool,
     /// Print one JSON object on each line, with all fields.
     #[arg(long)]
     json: bool,
@@ -41,9 +45,10 @@ struct Page {
 }
 
 /// Runs the command.
-pub fn run(Audit { terms, limit, all, json, target }: Audit) -> Result<()> {
+pub fn run(Audit { terms, limit, all, sentences, json, target }: Audit) -> Result<()> {
     ensure!(!terms.iter().any(|term| term.starts_with("limit=")), "use --limit instead of the term limit=");
     let (mut left, mut position) = (if all { usize::MAX } else { limit }, String::new());
+    let line = if sentences { sentence_line } else { line };
     while left > 0 {
         let search = format!("{} limit={} {position}", terms.join(" "), left.min(PAGE));
         let body = target.call(Method::GET, kodiak_proxy::audit::ROUTE, &search, Vec::new())?;
@@ -59,8 +64,19 @@ pub fn run(Audit { terms, limit, all, json, target }: Audit) -> Result<()> {
     Ok(())
 }
 
+fn line(
+    Entry { time, result, user, user_name, address, service, action, resource, details, .. }: &Entry,
+) -> String {
+    let user = if user_name.is_empty() { user } else { user_name };
+    let [user, address] = [user, address].map(|text| if text.is_empty() { "-" } else { text });
+    let name = details.get("name").or(details.get("id")).map_or("", String::as_str);
+    format!("{time}  {result:7}  {address:15}  {user:16}  {service} {action} {resource} {name}")
+        .trim_end()
+        .to_owned()
+}
+
 /// The sentence is followed by the values that `service=`, `action=` and `resource=` match.
-fn line(entry: &Entry) -> String {
+fn sentence_line(entry: &Entry) -> String {
     let Entry { time, result, address, service, action, resource, details, .. } = entry;
     let address = if address.is_empty() { "-" } else { address };
     let request = format!("{service} {action} {resource}");
