@@ -81,7 +81,7 @@ pub struct Disk {
 pub struct Pool {
     /// The device class.
     pub class: Option<String>,
-    /// Whether all its devices are up. The sizes count only those that are.
+    /// Whether all its devices are up and have their data. The sizes count only those that are up.
     pub is_complete: bool,
     /// The size of the file systems.
     pub size_bytes: u64,
@@ -91,7 +91,7 @@ pub struct Pool {
     pub writable_bytes: u64,
     /// The time in seconds since 1970 and the used bytes, for up to 30 days, oldest first.
     pub history: Vec<(i64, u64)>,
-    /// `None` while a device is down, and with less than an hour of history.
+    /// `None` while a device is down or being backfilled, and with less than an hour of history.
     pub growth: Option<Growth>,
 }
 

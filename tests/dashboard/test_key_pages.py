@@ -52,7 +52,8 @@ def test_an_administrator_manages_files_and_keys(node, tab, tmp_path):
     expect(tab.page.get_by_role("alert")).to_contain_text("secret key is wrong")
     tab.check("key-login")
     enter(tab, root_key(node))
-    expect(tab.page.locator(".sidebar a")).to_have_text(["Kodiak", "Buckets", "S3 keys", "Audit trail", "Health"])
+    sections = ["Kodiak", "Overview", "Buckets", "S3 keys", "Audit trail", "Health", "Activity"]
+    expect(tab.page.locator(".sidebar a")).to_have_text(sections)
 
     tab.press("Create bucket")
     tab.submit({"Name": "photos"})
@@ -91,6 +92,9 @@ def test_an_administrator_manages_files_and_keys(node, tab, tmp_path):
     tab.close()
     tab.section("Health")
     tab.check("key-health")
+    tab.section("Overview")
+    expect(tab.main.get_by_role("region", name="Largest buckets").first).to_contain_text("photos")
+    tab.check("key-overview")
 
     tab.page.locator(".topbar .user").click()
     tab.page.get_by_role("button", name="Log out").click()

@@ -49,11 +49,13 @@ def test_replication_rules_are_added_changed_verified_and_deleted(near, s3, open
     assert until(lambda: body(s3, "files", "a/old"), "the existing object") == b"old"
 
     rules.get_by_role("button", name="Add rule").click()
-    ui.submit({"Name": "rest", "Send delete markers": False})
+    ui.refused({"Name": "rest", "Send delete markers": False, "Priority": 1}, "its own Priority")
+    ui.submit({"Priority": 0})
+    expect(rules.locator("tbody td:nth-child(3)")).to_have_text(["1", "0"])
     ui.check("replication-rules")
     saved = own.get_bucket_replication(Bucket="source")["ReplicationConfiguration"]
     described = [(it["ID"], it["Priority"], it["Filter"], it["DeleteMarkerReplication"]) for it in saved["Rules"]]
-    assert described == [(MARKUP, 1, {"Prefix": "a/"}, VERSIONED), ("rest", 2, {}, {"Status": "Disabled"})]
+    assert described == [(MARKUP, 1, {"Prefix": "a/"}, VERSIONED), ("rest", 0, {}, {"Status": "Disabled"})]
 
     # The form's command saves the same rules.
     own.delete_bucket_replication(Bucket="source")

@@ -27,6 +27,8 @@ pub struct Report {
     remote_bucket: String,
     error: Option<String>,
     warning: Option<String>,
+    #[serde(default)]
+    lacks_hidden_keys: bool,
     total: Option<Total>,
     /// An import reports its verification here, in place of its copy.
     pass: Option<Pass>,
@@ -51,6 +53,18 @@ struct Pass {
     left_out_count: u64,
     #[serde(default)]
     may_hide_keys: bool,
+    #[serde(default)]
+    checks: Unchecked,
+}
+
+/// The versions that a verification could not compare.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Unchecked {
+    /// A MinIO destination does not list them.
+    hidden: u64,
+    /// The destination has refused to read them.
+    denied: u64,
 }
 
 #[derive(Deserialize)]
@@ -105,18 +119,31 @@ impl Report {
         let found =
             self.checked_pass().filter(|_| !self.is_finished()).into_iter().flat_map(|it| &it.problems);
         let named = self.failures.iter().chain(found).take(MAX_NAMED);
-        self.error
-            .iter()
-            .cloned()
-            .chain(named.map(|Problem { key, reason }| format!("{key}: {reason}")))
-            .collect()
+        let mut errors = Vec::from_iter(self.error.clone());
+        errors.extend(named.map(|Problem { key, reason }| format!("{key}: {reason}")));
+
+        if let Some(denied @ 1..) = self.checked_pass().map(|pass| pass.checks.denied) {
+            let text =
+                t("The destination refused to read {} versions. Allow the remote's key s3:GetObjectVersion.");
+            errors.push(text.with(count(denied)));
+        }
+        if self.lacks_hidden_keys {
+            errors.push(t("A scan has found keys that were not imported. Keep the source running, and import it again.").into());
+        }
+        errors
     }
 
     /// What the copy lacks or may lack, although nothing has failed.
     fn caveats(&self) -> Vec<String> {
         let mut caveats = Vec::from_iter(self.warning.clone());
         let Some(pass) = self.checked_pass() else { return caveats };
-        if pass.may_hide_keys {
+        if pass.checks.hidden > 0 {
+            caveats.push(
+                t("{} older versions were not verified, because MinIO hides them.")
+                    .with(count(pass.checks.hidden)),
+            );
+        }
+        if pass.may_hide_keys && !self.lacks_hidden_keys {
             caveats.push(t("MinIO may have keys that it does not list. Run kodiak import scan.").into());
         }
         if pass.left_out_count > 0 {
@@ -173,4 +200,43 @@ fn card(report: Report) -> Html {
         t("Import")
     };
     Html::of(&Facts::new(title, facts).document(report.notes().join("\n")).section([]))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// The status and the first note of a report with these further fields, and these in its last pass.
+    fn shown(state: &str, mut report: Value, mut pass: Value) -> (String, String) {
+        let extend = |object: &mut Value, more: Value| {
+            object.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        };
+        extend(&mut pass, json!({ "done": true, "versions": 3, "problem_count": 0, "problems": [] }));
+        extend(&mut report, json!({ "account": "a", "bucket": "b", "remote_bucket": "b", "state": state }));
+        extend(&mut report, json!({ "backlog": 0, "oldest_seconds": 0, "failures": [] }));
+        extend(&mut report, json!({ "pass": pass, "verification": pass }));
+
+        let report: Report = serde_json::from_value(report).unwrap();
+        (report.status().label, report.notes().into_iter().next().unwrap_or_default())
+    }
+
+    #[test]
+    fn a_verification_that_could_not_read_is_an_error() {
+        assert_eq!(shown("replicating", json!({}), json!({})).0, "Caught up");
+
+        let (status, note) = shown("replicating", json!({}), json!({ "checks": { "denied": 3 } }));
+        assert_eq!(status, "Error");
+        assert!(note.contains("refused to read 3 versions"), "{note}");
+    }
+
+    #[test]
+    fn an_import_is_finished_only_if_it_can_lack_nothing() {
+        let unscanned = json!({ "may_hide_keys": true });
+        assert_eq!(shown("finished", json!({}), json!({})).0, "Finished");
+        assert_eq!(shown("finished", json!({}), unscanned.clone()).0, "May be incomplete");
+        assert_eq!(shown("finished", json!({ "warning": "forced" }), json!({})).0, "May be incomplete");
+        assert_eq!(shown("finished", json!({ "lacks_hidden_keys": true }), unscanned).0, "Error");
+    }
 }

@@ -225,7 +225,11 @@ async fn delete(cx: Context) -> Result<Form> {
         let deleted = cx.send(call(&cx, Method::DELETE, &id)).await;
         deleted.map_err(|error| error.explain(StatusCode::CONFLICT, not_empty))?;
         // This succeeds only for an empty container of parts. Any other stays in the list of buckets.
-        let _ = cx.send(Service::Swift.delete(format!("/{}", segments_of(&id)))).await;
+        let segments = format!("/{}", segments_of(&id));
+        // A request for a missing container would be a failure in the audit trail.
+        if cx.send(Service::Swift.head(&segments)).await.is_ok() {
+            let _ = cx.send(Service::Swift.delete(segments)).await;
+        }
         Ok(Done::default())
     }))
 }

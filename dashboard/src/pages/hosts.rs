@@ -67,9 +67,13 @@ pub async fn related(cx: Context) -> Result<Vec<Html>> {
         SERVERS.table(&cx, on_host)
     );
 
-    // Enabling the host again makes a drain's result obsolete.
-    let drain = optional(drain)?.filter(|drain| drain.is_running || host.status == "disabled");
     let servers = servers?.empty("", t("This host has no servers.")).section([]);
+    // Since the drain, the host may have been enabled and got new servers.
+    let is_current = |drain: &Drain| {
+        let was_emptied = drain.remaining.is_empty() && drain.error.is_none();
+        drain.is_running || host.status == "disabled" && (!was_emptied || servers.rows.is_empty())
+    };
+    let drain = optional(drain)?.filter(is_current);
     Ok(drain.map(drain_card).into_iter().chain([Html::of(&servers)]).collect())
 }
 

@@ -102,7 +102,7 @@ fn add(samples: &mut Samples, pools: &[Pool], now: i64) {
     }
     samples.retain(|_, series| !series.is_empty());
 
-    // A device that is down would look like deleted data.
+    // A device that is down or being backfilled would look like deleted data.
     for pool in pools.iter().filter(|pool| pool.is_complete) {
         let series = samples.entry(name(pool).to_owned()).or_default();
         // Frequent restarts must not make the file grow.

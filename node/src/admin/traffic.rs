@@ -53,10 +53,11 @@ impl History {
     }
 }
 
-/// Adds up the rates of several nodes, oldest first.
-pub fn sum_rates<'a>(rates: impl Iterator<Item = &'a Rate>) -> Vec<Rate> {
+/// Adds up the rates of several nodes, oldest first. Leaves out a minute in which some may not have a sample yet.
+pub fn sum_rates<'a>(rates: impl Iterator<Item = &'a Rate>, now: i64) -> Vec<Rate> {
+    let latest = now - INTERVAL.as_secs() as i64 - 1;
     let mut sums: BTreeMap<i64, Rate> = BTreeMap::new();
-    for rate in rates {
+    for rate in rates.filter(|rate| rate.time < latest) {
         let sum = sums.entry(rate.time).or_default();
         sum.time = rate.time;
         sum.requests += rate.requests;
@@ -130,8 +131,9 @@ mod tests {
         };
         let rates = [node(&[(41, 10.0), (51, 30.0), (61, 5.0)]), node(&[(57, 100.0), (67, 1.0)])].concat();
 
-        let sums = sum_rates(rates.iter()).into_iter().map(|sum| (sum.time, sum.requests, sum.errors));
+        let sums = sum_rates(rates.iter(), 75).into_iter().map(|sum| (sum.time, sum.requests, sum.errors));
         assert_eq!(Vec::from_iter(sums), [(0, 120.0, 2.0), (60, 6.0, 2.0)]);
+        assert_eq!(sum_rates(rates.iter(), 70).len(), 1);
     }
 
     #[test]

@@ -24,7 +24,7 @@ pub fn of(placement: &Placement, nodes: &[Node]) -> Vec<Pool> {
 fn measure(class: Option<&str>, members: &HashSet<(&str, &str)>, nodes: &[Node]) -> Pool {
     let mut pool = Pool::default();
     pool.class = class.map(str::to_owned);
-    let mut working = 0;
+    let mut complete = 0;
     let mut smallest_spare_share: f64 = 1.0;
 
     for node in nodes {
@@ -34,7 +34,7 @@ fn measure(class: Option<&str>, members: &HashSet<(&str, &str)>, nodes: &[Node])
             if device.failed || !members.contains(&(node.name.as_str(), device.name.as_str())) {
                 continue;
             }
-            working += 1;
+            complete += usize::from(device.missing == 0);
             if !file_systems.insert(status.report.file_systems.get(&device.name).ok_or(&device.name)) {
                 continue;
             }
@@ -46,7 +46,7 @@ fn measure(class: Option<&str>, members: &HashSet<(&str, &str)>, nodes: &[Node])
         }
     }
 
-    pool.is_complete = working == members.len();
+    pool.is_complete = complete == members.len();
     // Devices get data in proportion to their size, so the fullest one reaches its reserve first.
     pool.writable_bytes = (pool.size_bytes as f64 * smallest_spare_share) as u64;
     pool

@@ -289,7 +289,8 @@ impl Summary {
         if has_gaps || of_cloud.iter().any(cloud::removes_margin) {
             remove(&mut self.may_fail);
         }
-        self.traffic = sum_rates(facts.values().flat_map(|facts| &facts.traffic));
+        let now = time::OffsetDateTime::now_utc().unix_timestamp();
+        self.traffic = sum_rates(facts.values().flat_map(|facts| &facts.traffic), now);
         self.findings.extend(findings);
         self.findings.extend(of_cloud);
         self.findings.extend(agreement::differences(&facts));

@@ -15,9 +15,15 @@ pub(super) struct Failures {
     server_errors: Mutex<VecDeque<Draft>>,
 }
 
+/// Load balancers, and each login to the dashboard, check in this way that the store is running.
+fn is_probe(draft: &Draft) -> bool {
+    let names = &draft.names;
+    &*names.operation == "HEAD" && names.user.is_empty() && names.bucket.is_empty()
+}
+
 impl Failures {
     pub(super) fn wants(draft: &Draft) -> bool {
-        draft.is_denied() || draft.is_server_error()
+        draft.is_server_error() || draft.is_denied() && !is_probe(draft)
     }
 
     pub(super) fn add(&self, draft: &Draft) {

@@ -105,6 +105,11 @@ fn a_flood_of_denials_is_bounded_and_leaves_the_server_errors() {
         sink.submit(&mut draft, Instant::now());
     }
 
+    let mut probe = draft(1);
+    probe.names.operation.set("HEAD");
+    probe.status = 401;
+    sink.submit(&mut probe, Instant::now());
+
     let kept = sink.failures.read(|draft| Some(draft.status));
     assert_eq!(kept, [&[403; KEPT][..], &[503]].concat());
 }

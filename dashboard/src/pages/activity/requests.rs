@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::i18n::{Text, t};
 use crate::pages::users::USERS;
 use crate::resource::resolve;
-use crate::ui::{Badge, Cell, Html, Row, Table, Tone};
+use crate::ui::{Badge, Cell, Html, Notice, Row, Table, Tone};
 
 const SHOWN: usize = 50;
 const SHOWN_DISKS: usize = 3;
@@ -57,27 +57,38 @@ struct DiskCalls {
     busy_us: u64,
 }
 
-/// Reads `FIELD=VALUE` terms, and a bucket with an optional `/PREFIX`.
+/// Reads `FIELD=VALUE` terms. The other words together are a bucket, with an optional `/PREFIX`.
 fn filter(search: &str) -> Result<Map<String, Value>> {
-    let mut filter = Map::new();
+    let mut conditions = Vec::new();
+    let mut words = Vec::new();
     for term in search.split_whitespace() {
-        let is_path = term.split('=').next().is_some_and(|start| start.contains('/'));
-        let conditions = match term.split_once('=').filter(|_| !is_path) {
-            Some(("status", statuses)) => vec![("status", statuses.split(',').collect())],
-            Some((field @ ("account" | "bucket" | "key" | "user"), value)) => vec![(field, value.into())],
+        match term.split_once('=').filter(|(field, _)| !field.contains('/')) {
+            Some((field, "")) => return Err(Error::invalid(t("{} has an invalid value.").with(field))),
+            Some(("status", statuses)) => conditions.push(("status", statuses.split(',').collect())),
+            Some((field @ ("account" | "bucket" | "key" | "user"), value)) => {
+                conditions.push((field, value.into()))
+            }
             Some((field, _)) => {
                 let text = t("{} is not a field. Use account, bucket, key, user or status.");
                 return Err(Error::invalid(text.with(field)));
             }
-            None => match term.split_once('/') {
-                Some((bucket, prefix)) => vec![("bucket", bucket.into()), ("key", prefix.into())],
-                None => vec![("bucket", Value::from(term))],
-            },
-        };
-        for (field, value) in conditions {
-            if filter.insert(field.to_owned(), value).is_some() {
-                return Err(Error::invalid(t("The search has more than one {}.").with(field)));
-            }
+            None => words.push(term),
+        }
+    }
+
+    let path = words.join(" ");
+    match path.split_once('/') {
+        Some((bucket, prefix)) => {
+            conditions.extend([("bucket", Value::from(bucket)), ("key", prefix.into())])
+        }
+        None if path.is_empty() => {}
+        None => conditions.push(("bucket", path.as_str().into())),
+    }
+
+    let mut filter = Map::new();
+    for (field, value) in conditions {
+        if filter.insert(field.to_owned(), value).is_some() {
+            return Err(Error::invalid(t("The search has more than one {}.").with(field)));
         }
     }
     Ok(filter)
@@ -92,13 +103,11 @@ async fn search(cx: &Context, selection: Selection) -> Result<Trace> {
 }
 
 pub async fn blocks(cx: &Context, selection: Selection) -> Result<Vec<Html>> {
-    let Trace { nodes, mut requests } = match search(cx, selection).await {
+    let Trace { nodes, requests } = match search(cx, selection).await {
         // The search box stays, so that the user can correct it.
         Err(error) if error.status == http::StatusCode::BAD_REQUEST => return Ok(vec![Html::of(&error)]),
         trace => trace?,
     };
-
-    requests.retain(|request| !request.is_probe());
 
     let common = [t("Request"), t("Time"), t("Caller"), t("Result")];
     let mut table = match selection {
@@ -112,15 +121,21 @@ pub async fn blocks(cx: &Context, selection: Selection) -> Result<Vec<Html>> {
     };
     resolve(cx, table.cells()).await;
     if !cx.param("q").is_empty() {
-        table = table.empty("search", t("Nothing matches your search."));
+        let empty = match selection {
+            Selection::Failed => t("Nothing matches. Only the statuses 401, 403 and 5xx are kept."),
+            Selection::Slowest => t("Nothing matches your search."),
+        };
+        table = table.empty("search", empty);
     }
 
+    let text = t("Only {} requests are shown. Search to find others.").with(SHOWN);
+    let limit = (requests.len() == SHOWN).then(|| Html::of(&Notice { tone: Tone::Neutral, text }));
     let missing = |node: NodeState| {
         Some(warning(
             t("The requests of a node are missing: {}").with(format!("{} ({})", node.name, node.problem?)),
         ))
     };
-    Ok(nodes.into_iter().filter_map(missing).chain([Html::of(&table)]).collect())
+    Ok(nodes.into_iter().filter_map(missing).chain([Html::of(&table)]).chain(limit).collect())
 }
 
 fn milliseconds(microseconds: u64) -> String {
@@ -133,11 +148,6 @@ fn lines(lines: impl IntoIterator<Item = String>) -> Cell {
 }
 
 impl Request {
-    /// Each login checks in this way that the store is running.
-    fn is_probe(&self) -> bool {
-        self.operation == "HEAD" && self.user.is_empty() && self.bucket.is_empty()
-    }
-
     fn caller(&self, cx: &Context) -> Cell {
         // The store names a user of the identity service as `PROJECT_ID:USER_ID`.
         let is_id = |id: &&str| id.len() >= 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -195,8 +205,9 @@ mod tests {
 
     #[test]
     fn a_search_has_fields_and_a_path() {
-        let parsed = filter(" photos/a=b/c  status=403,5xx user=app").unwrap();
-        let expected = json!({ "bucket": "photos", "key": "a=b/c", "status": ["403", "5xx"], "user": "app" });
+        let parsed = filter(" photos/a=b/c d  status=403,5xx user=app").unwrap();
+        let expected =
+            json!({ "bucket": "photos", "key": "a=b/c d", "status": ["403", "5xx"], "user": "app" });
         assert_eq!(Value::Object(parsed), expected);
     }
 

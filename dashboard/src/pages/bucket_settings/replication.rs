@@ -1,5 +1,7 @@
 //! Replication rules. All rules of a bucket share one remote and one destination.
 
+use std::cmp::Reverse;
+
 use super::lifecycle::{conditions_cell, prefix_field, set_prefix};
 use super::rules::{digest, position};
 use super::{SETTINGS, target};
@@ -31,6 +33,10 @@ fn destination(document: &Element) -> &str {
     document.find("Rule").map_or("", |rule| rule.get(DESTINATION)).trim_start_matches(BUCKET_PREFIX)
 }
 
+fn priority(rule: &Element) -> u64 {
+    rule.get("Priority").parse().unwrap_or(0)
+}
+
 /// A rule without a filter follows the first version of the schema, which sends them by default.
 fn sends_delete_markers(rule: &Element) -> bool {
     rule.get(DELETE_MARKERS) != "Disabled"
@@ -41,16 +47,19 @@ pub async fn section(cx: Context) -> Result<Html> {
     let place = format!("{}/{}", remote(&document), destination(&document));
     let button = |action, rule: &str| SETTINGS.button(action, &[("id", cx.param("id")), ("rule", rule)]);
 
-    let columns = [t("Name"), t("Status"), t("Applies to"), t("Destination"), t("Delete markers")];
+    let columns =
+        [t("Name"), t("Status"), t("Priority"), t("Applies to"), t("Destination"), t("Delete markers")];
     let mut table = Table::new(t("Replication rules"), columns)
         .empty("", t("Add a rule to copy this bucket to another site. It needs versioning."));
     let mut rules: Vec<&Element> = document.all("Rule").collect();
+    rules.sort_by_key(|rule| Reverse(priority(rule)));
     table.pager = Pager::cut_whole(&cx, &mut rules, |rule| digest(rule));
 
     let rows = rules.into_iter().map(|rule| {
         let cells = [
             rule.get("ID").to_owned().into(),
             Cell::Badge(Badge::of(rule.get("Status"))),
+            rule.get("Priority").to_owned().into(),
             conditions_cell(rule),
             Cell::code(&place),
             sends_delete_markers(rule).into(),
@@ -67,8 +76,8 @@ fn new_rule(document: &Element) -> Element {
     if document.all("Rule").any(|other| other.find("Filter").is_none()) {
         rule.child("Prefix");
     } else {
-        let priorities = document.all("Rule").filter_map(|other| other.get("Priority").parse::<u64>().ok());
-        rule.set("Priority", &(priorities.max().unwrap_or(0) + 1).to_string());
+        let highest = document.all("Rule").map(priority).max().unwrap_or(0);
+        rule.set("Priority", &(highest + 1).to_string());
         rule.child("Filter");
     }
     rule.set(EXISTING, "Enabled");
@@ -85,9 +94,14 @@ fn fields(document: &Element, rule: &Element) -> Vec<Field> {
         Field::text("bucket", t("Destination bucket"))
             .trimmed()
             .value(destination(document))
-            .hint(t("A versioned bucket at the remote. All rules of this bucket use it.")),
+            .hint(t("It needs versioning. All rules of this bucket share the remote and the destination.")),
     ];
     fields.extend(prefix_field(rule));
+    // Rules without a filter cannot overlap.
+    if rule.find("Filter").is_some() {
+        let hint = t("If several rules match an object, only the one with the highest priority applies.");
+        fields.push(Field::number("priority", t("Priority"), 0).value(priority(rule)).hint(hint));
+    }
     fields.extend([
         Field::check("existing", t("Also send the existing objects"), rule.get(EXISTING) == "Enabled"),
         Field::check("markers", t("Send delete markers"), sends_delete_markers(rule)),
@@ -104,6 +118,9 @@ fn edit(document: &mut Element, at: usize, input: &Input) {
     rule.set("Status", status("enabled"));
     rule.set(EXISTING, status("existing"));
     rule.set(DELETE_MARKERS, status("markers"));
+    if has_filter {
+        rule.set("Priority", &input.digits("priority"));
+    }
     set_prefix(rule, input);
     // An empty prefix removes its element, which also tells the schema version.
     rule.child(if has_filter { "Filter" } else { "Prefix" });
@@ -140,7 +157,8 @@ pub async fn delete_replication(cx: Context) -> Result<Form> {
     if document.find("Rule").is_none() {
         document.children.clear();
     }
-    let form = Form::about(t("Delete"), &format!("{} {}", t("Replication rule"), rule.get("ID")))
-        .warning(t("Changes are no longer sent. The destination keeps what it has."));
+    let form = Form::about(t("Delete"), &format!("{} {}", t("Replication rule"), rule.get("ID"))).warning(t(
+        "Changes that no other rule matches are no longer sent. The destination keeps what it has.",
+    ));
     Ok(SETTING.save(form, target(&cx)?, document, |_, _| {}))
 }

@@ -42,22 +42,36 @@ impl Picture {
 impl NodeBox {
     fn new(node: &Node, disks: &[Disk]) -> NodeBox {
         // A node that is down has one entry, without devices.
-        let (outages, mut disks): (Vec<&Disk>, Vec<&Disk>) =
+        let (outages, mut own): (Vec<&Disk>, Vec<&Disk>) =
             disks.iter().filter(|disk| disk.node == node.name).partition(|disk| disk.devices.is_empty());
-        let problem = outages.iter().find_map(|it| it.problem.clone()).or_else(|| node.problem.clone());
-        disks.sort_by_key(|disk| disk.devices.first().map(|name| (name.len(), name.clone())));
+        let problem = outages.iter().find_map(|it| it.problem.clone());
+        own.sort_by_key(|disk| disk.devices.first().map(|name| (name.len(), name.clone())));
 
         NodeBox {
             name: node.name.clone(),
             state: if problem.is_some() { Badge::new(t("Down"), Tone::Bad) } else { Badge::of("up") },
             problem,
-            disks: disks.into_iter().map(DiskBox::new).collect(),
+            disks: own.into_iter().map(|disk| DiskBox::new(disk, disks)).collect(),
         }
     }
 }
 
+fn used(disk: &Disk) -> u64 {
+    disk.size_bytes.saturating_sub(disk.available_bytes)
+}
+
+/// What a disk will hold if it fills like the complete disks of its class. `None` if there are none.
+fn expected_bytes(disk: &Disk, all: &[Disk]) -> Option<u64> {
+    let peers = || {
+        all.iter().filter(|it| it.class == disk.class && it.problem.is_none() && it.missing_partitions == 0)
+    };
+    let size: u128 = peers().map(|it| u128::from(it.size_bytes)).sum();
+    let filled: u128 = peers().map(|it| u128::from(used(it))).sum();
+    Some((u128::from(disk.size_bytes) * filled).checked_div(size)? as u64)
+}
+
 impl DiskBox {
-    fn new(disk: &Disk) -> DiskBox {
+    fn new(disk: &Disk, all: &[Disk]) -> DiskBox {
         let name = disk.devices.join(", ");
         let class = disk.class.clone();
         if let Some(reason) = &disk.problem {
@@ -70,10 +84,15 @@ impl DiskBox {
             return DiskBox { name, class, state, meters: Vec::new(), failure: Some(failure) };
         }
 
-        let used = disk.size_bytes.saturating_sub(disk.available_bytes);
-        let mut meters = vec![Meter::new(t("Used"), used, disk.size_bytes as i64, bytes)];
+        let mut meters = vec![Meter::new(t("Used"), used(disk), disk.size_bytes as i64, bytes)];
         let mut state = Badge::of("up");
         if disk.missing_partitions > 0 {
+            // A device counts its partitions as filled in large batches, so the bytes show the progress in between.
+            if let Some(expected) = expected_bytes(disk, all).filter(|expected| *expected > used(disk)) {
+                meters = vec![
+                    Meter::new(t("Data, estimated"), used(disk), expected as i64, bytes).without_warning(),
+                ];
+            }
             let filled = disk.partitions.saturating_sub(disk.missing_partitions);
             meters.push(Meter::new(t("Partitions"), filled, disk.partitions as i64, count).without_warning());
             state = Badge::new(t("Backfilling"), Tone::Warning);
@@ -88,15 +107,18 @@ mod tests {
 
     #[test]
     fn a_backfill_shows_its_progress() {
-        let disk = Disk {
-            devices: vec!["d1".into()],
+        let disk = |size_bytes, available_bytes, missing_partitions| Disk {
+            size_bytes,
+            available_bytes,
             partitions: 4096,
-            missing_partitions: 3072,
+            missing_partitions,
             ..Disk::default()
         };
-        let shown = DiskBox::new(&disk);
+        let all = [disk(1000, 900, 3072), disk(500, 250, 0)];
+        let shown = DiskBox::new(&all[0], &all);
 
         assert_eq!(shown.state.label, "Backfilling");
+        assert!(shown.meters[0].to_string().contains("<b>100 B</b> / 500 B"));
         assert!(shown.meters[1].to_string().contains("<b>1,024</b> / 4,096"));
     }
 }

@@ -172,7 +172,7 @@ fn acting_on_bucket(cx: &Context, form: Form, action: &'static str) -> Form {
 
 pub async fn finish_import(cx: Context) -> Result<Form> {
     let form = Form::about(t("Finish import"), cx.param("id"))
-        .note(t("Compares the bucket with its source, once the copy has ended. If nothing differs, the source is no longer needed."))
+        .note(t("Compares the bucket with its source, once the copy has ended. Keep the source until the status is Finished."))
         .field(deep_field())
         .command("kodiak import finish {deep?--deep:} --account {account} {id}")
         .done(t("Verifying {}"));

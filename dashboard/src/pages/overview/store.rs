@@ -102,7 +102,9 @@ fn capacity(pool: &Pool) -> Html {
 fn outlook(pool: &Pool) -> String {
     let free = t("{} free.").with(bytes(pool.available_bytes));
     let forecast = match pool.growth {
-        _ if !pool.is_complete => return t("A device is down, so the figures are incomplete.").into(),
+        _ if !pool.is_complete => {
+            return t("A device is down or being backfilled, so the figures are incomplete.").into();
+        }
         _ if pool.writable_bytes == 0 => t("A disk is full.").into(),
         None => t("The forecast needs an hour of history.").into(),
         Some(Growth { seconds_until_full: None, measured_seconds, .. }) => {
