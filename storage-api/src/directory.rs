@@ -272,6 +272,11 @@ impl Row {
         self.extra(VERSION_BYTES).and_then(|bytes| bytes.parse().ok()).unwrap_or(self.bytes)
     }
 
+    /// The size of the version that the entry links to. `None` if the entry counts its object's bytes itself.
+    pub fn linked_bytes(&self) -> Option<u64> {
+        (self.bytes == 0 && self.extra(VERSION).is_some()).then(|| self.size())
+    }
+
     /// An extra field.
     pub fn extra(&self, name: &str) -> Option<&str> {
         self.extra.iter().find(|(n, _)| n == name).map(|(_, v)| v.as_str())

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::{DataId, ObjectKey, Timestamp};
+use crate::{DataId, DirectoryKey, ObjectKey, Timestamp};
 
 /// Read leases that a device keeps at once.
 const MAX_LEASES: usize = 1 << 16;
@@ -52,6 +52,8 @@ pub enum Note {
     EndTurn(ObjectKey, Timestamp),
     /// The device may have missed writes, and should fetch them without waiting for its next repair pass.
     CatchUp,
+    /// Asks for the totals of the versions that a container's entries link to, which are the current ones.
+    CurrentVersions(DirectoryKey),
 }
 
 /// The response to a [`Note`].
@@ -70,6 +72,15 @@ pub enum NoteReply {
         held: Timestamp,
         /// The newest ballot that the replica may have promised or accepted for the key.
         barrier: Timestamp,
+    },
+    /// The response to [`Note::CurrentVersions`].
+    CurrentVersions {
+        /// All live entries of the container on this replica.
+        entries: u64,
+        /// The entries that link to a version.
+        count: u64,
+        /// The size of those versions.
+        bytes: u64,
     },
 }
 
@@ -120,7 +131,12 @@ impl Notes {
                 self.turns.get(&key).is_some_and(|turn| turn.ticket == ticket)
                     && self.turns.remove(&key).is_some()
             }
-            Note::Close(..) | Note::IsOpen(..) | Note::Chosen(_) | Note::IsChosen(..) | Note::CatchUp => {
+            Note::Close(..)
+            | Note::IsOpen(..)
+            | Note::Chosen(_)
+            | Note::IsChosen(..)
+            | Note::CatchUp
+            | Note::CurrentVersions(_) => {
                 return None;
             }
         };

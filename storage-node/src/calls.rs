@@ -149,6 +149,13 @@ impl StorageNode for Node {
                     .await?;
                 Ok(entry.is_some_and(|entry| entry.chosen && entry.stamp.ballot == ballot).into())
             }
+            Note::CurrentVersions(key) => {
+                if !self.has_directory(index, key, Quorum::Read).await {
+                    return Err(Share::no_vote());
+                }
+                let read = move |device: &Device| device.shared.directories.current_versions(&key);
+                device.blocking_for(Purpose::Listing(key), read).await
+            }
             Note::Close(key, _) | Note::IsOpen(key, _) if !self.has_object(index, &device, key).await? => {
                 Err(Share::no_vote())
             }

@@ -65,7 +65,7 @@ def test_find_the_bucket_that_fills_the_store(store, open_browser):
     card(ui, "Largest buckets").get_by_role("link", name="Show all").click()
     ui.at("Activity")
     cells = card(ui, "Largest buckets").locator("tbody tr").first.locator("td")
-    expect(cells).to_contain_text(["renders", "video team", "1", "64 MiB", "64 MiB", "–", "192 MiB"])
+    expect(cells).to_contain_text(["renders", "video team", "1", "64 MiB", "48 MiB", "–", "192 MiB"])
     ui.check("operator-usage")
     cells.get_by_role("link").click()
     ui.at(f"video team {MARKUP}")

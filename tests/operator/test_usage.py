@@ -1,25 +1,17 @@
 """`kodiak usage`, and the metrics of each bucket."""
 
+import random
 import re
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
 
 import pytest
-from framework import Api, wait_until
+from framework import Api, Cluster, wait_until
 from framework.guide import Reader
 from overrides import drop_in, refusal
 from watching import s3_of, start, usage
 
-FIELDS = [
-    "objects",
-    "bytes",
-    "versions",
-    "version_bytes",
-    "old_versions",
-    "old_version_bytes",
-    "uploads",
-    "upload_bytes",
-]
+FIELDS = ["objects", "bytes", "old_versions", "old_version_bytes", "uploads", "upload_bytes"]
 
 
 def figures(node, *options):
@@ -51,9 +43,8 @@ def test_usage_is_what_was_stored(new_node):
     s3.delete_object(Bucket="data", Key="deleted")
     upload = begin_upload(s3, "data", 50000)
 
-    theirs = {"AUTH_other/data": [1, 7, 0, 0, 0, 0, 0, 0]}
-    wait_for(lambda: figures(node), {"AUTH_kodiak/data": [2, 4321, 4, 4320, None, None, 1, 50000]} | theirs)
-    assert figures(node, "--old-versions")["AUTH_kodiak/data"] == [2, 4321, 4, 4320, 3, 4020, 1, 50000]
+    theirs = {"AUTH_other/data": [1, 7, 0, 0, 0, 0]}
+    wait_for(lambda: figures(node), {"AUTH_kodiak/data": [2, 4321, 3, 4020, 1, 50000]} | theirs)
     assert figures(node, "--account", "AUTH_other") == theirs
 
     largest = usage(node, "--bucket", "data", "--limit", 1)
@@ -64,7 +55,7 @@ def test_usage_is_what_was_stored(new_node):
     s3.abort_multipart_upload(**upload)
     other.delete_object(Bucket="data", Key="k")
     other.delete_bucket(Bucket="data")
-    wait_for(lambda: figures(node), {"AUTH_kodiak/data": [2, 4321, 4, 4320, None, None, 0, 0]})
+    wait_for(lambda: figures(node), {"AUTH_kodiak/data": [2, 4321, 3, 4020, 0, 0]})
 
     node.cli("audit")
     wait_until("Kodiak's own data is shown", lambda: ".audit" in node.cli("usage").stdout)
@@ -73,6 +64,72 @@ def test_usage_is_what_was_stored(new_node):
     assert "There is no bucket" in refusal(node, "usage", "--account", "AUTH_typo")
     assert "at most 100000" in refusal(node, "usage", "--limit", 100001)
     assert not re.search(r"kodiak_(bucket_requests|bucket_bytes|account)", node.health("/metrics").text)
+
+
+def listed_figures(s3, bucket):
+    """What ListObjectVersions says of a bucket without unfinished uploads."""
+    listing = s3.list_object_versions(Bucket=bucket)
+    versions = listing.get("Versions", [])
+    old = [version["Size"] for version in versions if not version["IsLatest"]]
+    markers = len(listing.get("DeleteMarkers", []))
+    return [len(versions) - len(old), sum(version["Size"] for version in versions), len(old) + markers, sum(old), 0, 0]
+
+
+def change_versions(s3, bucket, choices, steps):
+    for _ in range(steps):
+        name = {"Bucket": bucket, "Key": f"key-{choices.randrange(8)}"}
+        step = choices.choice(["put", "put", "put", "delete", "delete version", "switch"])
+        if step == "put":
+            s3.put_object(**name, Body=bytes(choices.choice([0, choices.randrange(5000)])))
+        elif step == "delete":
+            s3.delete_object(**name)
+        elif step == "switch":
+            status = choices.choice(["Enabled", "Enabled", "Suspended"])
+            s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": status})
+        else:
+            listing = s3.list_object_versions(Bucket=bucket, Prefix=name["Key"])
+            if versions := listing.get("Versions", []) + listing.get("DeleteMarkers", []):
+                s3.delete_object(**name, VersionId=choices.choice(versions)["VersionId"])
+
+
+def test_old_versions_match_the_listing_after_any_change_and_a_crash(new_node):
+    node = start(new_node(), "metrics.buckets = 10")
+    s3 = node.s3()
+    s3.create_bucket(Bucket="data")
+    choices = random.Random(1)
+    for _ in range(4):
+        change_versions(s3, "data", choices, 25)
+        expected = listed_figures(s3, "data")
+        wait_for(lambda: figures(node), {"AUTH_kodiak/data": expected})
+
+    node.kill()
+    node.up()
+    wait_for(lambda: figures(node), {"AUTH_kodiak/data": expected})
+
+    _, _, count, size, *_ = expected
+    assert count > 0 and size > 0
+    labels = '{account="AUTH_kodiak",bucket="data"}'
+    series = [f"kodiak_bucket_old_versions{labels} {count}", f"kodiak_bucket_old_version_bytes{labels} {size}"]
+    wait_until("the metrics agree", lambda: set(series) <= set(node.health("/metrics").text.splitlines()))
+
+
+@pytest.mark.long
+def test_old_versions_are_known_with_a_node_down_and_after_its_repair(new_node):
+    first, second, third = Cluster(new_node).grow(3)
+    s3 = first.s3()
+    s3.create_bucket(Bucket="data")
+    choices = random.Random(2)
+    change_versions(s3, "data", choices, 40)
+
+    third.kill()
+    change_versions(s3, "data", choices, 40)
+    expected = {"AUTH_kodiak/data": listed_figures(s3, "data")}
+    wait_for(lambda: figures(second), expected)
+
+    third.up()
+    wait_until("the cluster is healthy", lambda: first.cli("status", check=False).returncode == 0)
+    first.kill()
+    wait_for(lambda: figures(third), expected)
 
 
 @pytest.mark.long
@@ -88,9 +145,7 @@ def test_long_and_split_listings_count_once(new_node):
     wait_until("a listing is split", lambda: "kodiak_listing_splits_total" in node.health("/metrics").text)
 
     options = ["--account", "AUTH_kodiak", "--limit", 1]
-    totals = [count, count + 3, count + 1, count + 3]
-    wait_for(lambda: figures(node, *options), {"AUTH_kodiak/split": [*totals, None, None, 0, 0]})
-    wait_for(lambda: figures(node, *options, "--old-versions"), {"AUTH_kodiak/split": [*totals, 1, 3, 0, 0]})
+    wait_for(lambda: figures(node, *options), {"AUTH_kodiak/split": [count, count + 3, 1, 3, 0, 0]})
     assert usage(node, *options)["omitted_buckets"] == count
     assert [row["account"] for row in usage(node)["accounts"] if row["account"][0] != "."] == ["AUTH_kodiak"]
 

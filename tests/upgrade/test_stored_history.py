@@ -1,5 +1,7 @@
 """Version histories that a release stored: reading them, adding to them and deleting them."""
 
+import json
+
 import pytest
 from botocore.exceptions import ClientError
 from dataset import assert_same_bytes
@@ -52,6 +54,19 @@ def test_listings_and_reads_through_swift(client, manifest):
         listed = [entry["version_id"] for entry in entries if entry["name"] == key]
         # Swift gives a noncurrent null version an ID.
         assert len(listed) == len(stored["written"]) and set(listed) >= stored["written"].keys() - {"null"}, key
+
+
+def test_usage_tells_the_stored_old_versions_apart(deployment, manifest):
+    sizes = []
+    for key, stored in manifest["history"][READ_ONLY]["keys"].items():
+        for version, label in stored["written"].items():
+            if label is None:
+                sizes.append(0)
+            elif version not in stored["listed"]["latest"]:
+                sizes.append(len(body(key, label)))
+
+    (bucket,) = json.loads(deployment.first.cli("usage", "--json", "--bucket", READ_ONLY))["buckets"]
+    assert (bucket["old_versions"], bucket["old_version_bytes"]) == (len(sizes), sum(sizes))
 
 
 def test_tags_of_a_noncurrent_version(client, manifest):

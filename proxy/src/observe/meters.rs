@@ -161,8 +161,12 @@ fn export_sizes(usage: &Usage, limit: usize) {
 fn export_bucket(labels: &Labels, space: &Space, less: &Space) {
     gauge!("kodiak_bucket_objects", labels).set((space.objects - less.objects) as f64);
     gauge!("kodiak_bucket_bytes", labels).set((space.bytes - less.bytes) as f64);
-    gauge!("kodiak_bucket_versions", labels).set((space.versions - less.versions) as f64);
-    gauge!("kodiak_bucket_version_bytes", labels).set((space.version_bytes - less.version_bytes) as f64);
+    if let Some((count, less)) = space.old_versions.zip(less.old_versions) {
+        gauge!("kodiak_bucket_old_versions", labels).set((count - less) as f64);
+    }
+    if let Some((bytes, less)) = space.old_version_bytes.zip(less.old_version_bytes) {
+        gauge!("kodiak_bucket_old_version_bytes", labels).set((bytes - less) as f64);
+    }
     gauge!("kodiak_bucket_uploads", labels).set((space.uploads - less.uploads) as f64);
     gauge!("kodiak_bucket_upload_bytes", labels).set((space.upload_bytes - less.upload_bytes) as f64);
     gauge!("kodiak_bucket_disk_bytes", labels).set((space.disk_bytes - less.disk_bytes) as f64);

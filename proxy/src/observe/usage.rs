@@ -19,9 +19,6 @@ pub(crate) struct UsageQuery {
     pub(super) bucket: Option<String>,
     /// Buckets to name.
     pub(super) limit: usize,
-    /// Lists the current objects of versioned buckets, to tell the old versions apart.
-    #[serde(default)]
-    pub(super) old_versions: bool,
 }
 
 /// Who uses the space.
@@ -133,10 +130,7 @@ impl Observer {
         let mut omitted = 0;
 
         let mut buckets = self.store.bucket_totals(account, query.bucket.as_deref());
-        while let Some(mut bucket) = buckets.next().await? {
-            if query.old_versions {
-                self.store.count_current_versions(account, &mut bucket).await?;
-            }
+        while let Some(bucket) = buckets.next().await? {
             let space = self.store.space_of(&bucket)?;
             total = Some(total.unwrap_or(Space::EMPTY).plus(space));
             largest.push(row(Some(bucket.name), space));

@@ -1,17 +1,22 @@
 //! The space of each bucket, from the totals in account listings.
 //!
 //! A bucket has up to four entries there: its own, and those of its versions, its uploads and their parts. A current
-//! version counts as an object in the first, but its bytes are in the second, together with the old versions.
+//! version counts as an object in the first, but its bytes are in the second, together with the old versions. The
+//! replicas of a versioned bucket's listing keep totals of the current versions, which tell the two apart.
 
 use std::collections::VecDeque;
 
-use kodiak_storage_api::{Entry, ListQuery, PolicyIndex, Row};
+use futures_util::future::{join_all, try_join_all};
+use kodiak_storage_api::{Entry, ListQuery, Note, NoteReply, PolicyIndex, Replica, Row};
 use serde::{Deserialize, Serialize};
 
+use super::shards::Part;
 use super::versions::versions_container;
-use super::{PARTS, Store, StoreError, UPLOADS};
+use super::{PARTS, Store, StoreError, UPLOADS, quorum};
 
 const PAGE: usize = 1000;
+/// Buckets, or shards of one bucket, whose current versions are read at once.
+const AT_ONCE: usize = 16;
 
 /// What a bucket or several buckets hold.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -21,13 +26,9 @@ pub struct Space {
     pub objects: u64,
     /// Bytes of the current objects and the old versions.
     pub bytes: u64,
-    /// Current and old versions, and delete markers.
-    pub versions: u64,
-    /// The part of `bytes` that is in those.
-    pub version_bytes: u64,
-    /// Old versions and delete markers. `None` if only a listing could tell.
+    /// Old versions and delete markers. `None` if the replicas of a bucket's listing could not tell.
     pub old_versions: Option<u64>,
-    /// The part of `version_bytes` that is in those.
+    /// The part of `bytes` that is in those.
     pub old_version_bytes: Option<u64>,
     /// Unfinished multipart uploads.
     pub uploads: u64,
@@ -41,8 +42,6 @@ impl Space {
     pub(crate) const EMPTY: Space = Space {
         objects: 0,
         bytes: 0,
-        versions: 0,
-        version_bytes: 0,
         old_versions: Some(0),
         old_version_bytes: Some(0),
         uploads: 0,
@@ -55,8 +54,6 @@ impl Space {
         Space {
             objects: self.objects + other.objects,
             bytes: self.bytes + other.bytes,
-            versions: self.versions + other.versions,
-            version_bytes: self.version_bytes + other.version_bytes,
             old_versions: sum(self.old_versions, other.old_versions),
             old_version_bytes: sum(self.old_version_bytes, other.old_version_bytes),
             uploads: self.uploads + other.uploads,
@@ -126,12 +123,29 @@ impl Cursor {
 /// An account's buckets in the order of their names. It holds one page of each listing.
 pub(crate) struct Buckets<'a> {
     store: &'a Store,
+    account: &'a str,
     only: Option<&'a str>,
     cursors: [Cursor; 4],
+    ready: VecDeque<BucketTotals>,
 }
 
 impl Buckets<'_> {
     pub(crate) async fn next(&mut self) -> Result<Option<BucketTotals>, StoreError> {
+        if self.ready.is_empty() {
+            while self.ready.len() < AT_ONCE
+                && let Some(bucket) = self.next_listed().await?
+            {
+                self.ready.push_back(bucket);
+            }
+
+            let versioned = self.ready.iter_mut().filter(|bucket| bucket.current.is_none());
+            join_all(versioned.map(|bucket| self.store.read_current_versions(self.account, bucket))).await;
+        }
+        Ok(self.ready.pop_front())
+    }
+
+    /// What the account's listings tell of the next bucket.
+    async fn next_listed(&mut self) -> Result<Option<BucketTotals>, StoreError> {
         loop {
             for cursor in &mut self.cursors {
                 cursor.fill(self.store).await?;
@@ -161,7 +175,7 @@ impl Buckets<'_> {
 
 impl Store {
     /// All buckets of an account, or the one named `only`. The totals lag a few seconds.
-    pub(crate) fn bucket_totals<'a>(&'a self, account: &str, only: Option<&'a str>) -> Buckets<'a> {
+    pub(crate) fn bucket_totals<'a>(&'a self, account: &'a str, only: Option<&'a str>) -> Buckets<'a> {
         let cursor = |kind: &str, prefix: String| Cursor {
             account: format!("{kind}{account}"),
             query: Some(ListQuery { prefix, limit: PAGE, ..ListQuery::default() }),
@@ -173,46 +187,28 @@ impl Store {
             cursor(UPLOADS, String::new()),
             cursor(PARTS, String::new()),
         ];
-        Buckets { store: self, only, cursors }
+        Buckets { store: self, account, only, cursors, ready: VecDeque::new() }
     }
 
-    /// Lists the bucket's current objects, unless its totals already tell the old versions apart.
-    pub(crate) async fn count_current_versions(
-        &self,
-        account: &str,
-        bucket: &mut BucketTotals,
-    ) -> Result<(), StoreError> {
-        if bucket.current.is_some() {
-            return Ok(());
+    /// A failure leaves only the old versions unknown, because the other figures come from the account.
+    async fn read_current_versions(&self, account: &str, bucket: &mut BucketTotals) {
+        let path = format!("{account}/{}", bucket.name);
+        match self.by_newest_map(|| self.current_versions(&path)).await {
+            Ok(current) => bucket.current = current,
+            Err(error) => tracing::debug!(%error, path, "failed to read the totals of current versions"),
         }
-        self.finish_folds(account, &bucket.name).await;
+    }
 
-        let mut own = Sum::default();
-        let mut current = Sum::default();
-        let mut query = ListQuery { limit: PAGE, ..ListQuery::default() };
-        loop {
-            let page = self.list_own_objects(account, &bucket.name, query.clone()).await?;
-            for entry in &page.entries {
-                let Entry::Row(row) = entry else { continue };
-                own.count += 1;
-                own.bytes += row.bytes;
-                if row.version().is_some() {
-                    current.count += 1;
-                    current.bytes += row.size();
-                }
-            }
-            query.marker = page.entries.last().map(|entry| entry.name().to_owned());
-            if !page.truncated || query.marker.is_none() {
-                break;
+    async fn current_versions(&self, path: &str) -> Result<Option<Sum>, StoreError> {
+        let mut total = Sum::default();
+        for parts in self.all_parts(path).await?.chunks(AT_ONCE) {
+            for sum in try_join_all(parts.iter().map(current_versions_in)).await? {
+                let Some(sum) = sum else { return Ok(None) };
+                total.count += sum.count;
+                total.bytes += sum.bytes;
             }
         }
-
-        // The account's entry may not have the versions yet that the listing showed.
-        let versions = self.container(account, &versions_container(&bucket.name)).await?.stats;
-        bucket.versions = Sum { count: versions.rows, bytes: versions.bytes };
-        bucket.own = own;
-        bucket.current = Some(current);
-        Ok(())
+        Ok(Some(total))
     }
 
     pub(crate) fn space_of(&self, bucket: &BucketTotals) -> Result<Space, StoreError> {
@@ -226,8 +222,6 @@ impl Store {
         Ok(Space {
             objects: own.count,
             bytes,
-            versions: versions.count,
-            version_bytes: versions.bytes,
             old_versions: current.map(|current| versions.count.saturating_sub(current.count)),
             old_version_bytes: current.map(|current| versions.bytes.saturating_sub(current.bytes)),
             uploads: uploads.count,
@@ -235,4 +229,20 @@ impl Store {
             disk_bytes: (bytes + parts.bytes).saturating_mul(pieces) / data_pieces,
         })
     }
+}
+
+/// Takes the fullest replica of a majority, as the other totals do. `None` if they all run an older release.
+async fn current_versions_in(part: &Part) -> Result<Option<Sum>, StoreError> {
+    let note = Note::CurrentVersions(part.key);
+    let ask = |_, replica: Replica| {
+        let note = note.clone();
+        async move { replica.node.note(replica.device, note).await }
+    };
+    let replies = quorum::read(&part.replicas, ask).await?;
+
+    let totals = replies.into_iter().filter_map(|(_, reply)| match reply {
+        NoteReply::CurrentVersions { entries, count, bytes } => Some((entries, Sum { count, bytes })),
+        _ => None,
+    });
+    Ok(totals.max_by_key(|(entries, sum)| (*entries, sum.count)).map(|(_, sum)| sum))
 }

@@ -1,17 +1,35 @@
 //! The simulated device's handling of [`Note`]s.
 
 use super::{Device, MemoryNode};
-use crate::{NodeError, Note, NoteReply, Tree};
+use crate::{DirectoryKey, NodeError, Note, NoteReply, Row, Tree};
 
 impl MemoryNode {
     pub(super) async fn handle_note(&self, note: Note) -> Result<NoteReply, NodeError> {
         if let Some(reply) = self.notes.lock().handle(&note) {
             return Ok(reply);
         }
+        if let Note::CurrentVersions(key) = note {
+            return self.current_versions(key).await;
+        }
         if let Note::Close(key, _) | Note::IsOpen(key, _) = &note {
             self.vote(&[Tree::Objects(key.policy)], key.place())?;
         }
         self.change(|device, _| Ok((None, device.handle_note(note)))).await
+    }
+
+    async fn current_versions(&self, key: DirectoryKey) -> Result<NoteReply, NodeError> {
+        let trees = self.trees_of(key).await;
+        let device = self.device.lock().await;
+        self.vote(&trees, key.place())?;
+
+        let rows = device.view.directories.get(&key).into_iter().flat_map(|held| held.rows.values());
+        let live = rows.filter(|row| !row.deleted);
+        let linked = live.clone().filter_map(Row::linked_bytes);
+        Ok(NoteReply::CurrentVersions {
+            entries: live.count() as u64,
+            count: linked.clone().count() as u64,
+            bytes: linked.sum(),
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use kodiak_storage_api::{
     Bounds, Digest, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite, Item, ItemKey, NodeError,
-    Partition, PolicyIndex, Row, Stats, Timestamp,
+    Partition, PolicyIndex, Row, Timestamp,
 };
 use parking_lot::{Mutex, MutexGuard};
 use rand::seq::IteratorRandom;
@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::account_container::records::RecordCache;
 use crate::account_container::rows::{RowChange, row_key, stored_row};
+use crate::account_container::totals::Totals;
 use crate::engine::index::{
     DIRECTORY_KEY, Family, Index, WriteBatch, decode, directory_key, encode, may_wait, parse_directory_key,
     row_name,
@@ -41,7 +42,7 @@ pub struct Head {
     deleted: Timestamp,
     container: bool,
     policy: PolicyIndex,
-    totals: Stats,
+    totals: Totals,
     /// Of a listing that is split.
     bounds: Option<Arc<Bounds>>,
     /// The batch that queued its totals has failed.
@@ -88,7 +89,7 @@ type Shard = HashMap<DirectoryKey, Head>;
 
 /// The accounts and containers of one device.
 pub struct Directories {
-    index: Arc<Index>,
+    pub(super) index: Arc<Index>,
     shards: Vec<Mutex<Shard>>,
     records: RecordCache,
     changed: Mutex<HashSet<DirectoryKey>>,
@@ -157,8 +158,30 @@ impl Directories {
     /// The record with its totals.
     pub fn read(&self, key: &DirectoryKey) -> Result<Option<DirectoryInfo>, NodeError> {
         let Some(stored) = self.stored(key)? else { return Ok(None) };
-        let stats = self.index.get_decoded(Family::Totals, &directory_key(key))?.unwrap_or_default();
-        Ok(Some(DirectoryInfo { directory: stored.directory, stats }))
+        Ok(Some(DirectoryInfo { directory: stored.directory, stats: self.stored_totals(key)?.stats }))
+    }
+
+    pub(super) fn stored_totals(&self, key: &DirectoryKey) -> Result<Totals, NodeError> {
+        let value = self.index.get(Family::Totals, &directory_key(key))?;
+        value.map_or(Ok(Totals::default()), |value| Totals::decode(&value))
+    }
+
+    /// Changes the totals but no entry, and returns them.
+    pub(super) fn update_totals(
+        &self,
+        key: &DirectoryKey,
+        update: impl FnOnce(&mut Totals),
+    ) -> Result<Totals, NodeError> {
+        let mut shard = self.lock(self.shard_of(key));
+        let Some(head) = self.head(&mut shard, key)? else { return Ok(Totals::default()) };
+        let mut totals = head.totals;
+        update(&mut totals);
+
+        let mut batch = WriteBatch::default();
+        batch.put_cf(self.index.family(Family::Totals), directory_key(key), encode(&totals));
+        self.index.write(batch)?;
+        head.totals = totals;
+        Ok(totals)
     }
 
     /// The record with its totals, if that needs no disk: the outer `None` if it might.
@@ -169,7 +192,7 @@ impl Directories {
         let (Some(record), Some(totals)) = (record, totals) else { return Ok(None) };
         let Some(record) = record else { return Ok(Some(None)) };
         let stored: StoredDirectory = decode(&record)?;
-        let stats = totals.map(|t| decode(&t)).transpose()?.unwrap_or_default();
+        let stats = totals.map(|t| Totals::decode(&t)).transpose()?.unwrap_or_default().stats;
         Ok(Some(Some(DirectoryInfo { directory: stored.directory, stats })))
     }
 
@@ -186,17 +209,16 @@ impl Directories {
 
     fn head<'a>(&self, shard: &'a mut Shard, key: &DirectoryKey) -> Result<Option<&'a mut Head>, NodeError> {
         if !shard.contains_key(key) {
-            let Some(info) = self.read(key)? else { return Ok(None) };
+            let Some(StoredDirectory { directory, .. }) = self.stored(key)? else { return Ok(None) };
             if shard.len() >= HEADS_PER_SHARD {
                 shard.clear();
             }
-            let DirectoryInfo { directory, stats } = info;
             let head = Head {
                 created: directory.created,
                 deleted: directory.deleted,
                 container: directory.name.contains('/'),
                 policy: directory.policy,
-                totals: stats,
+                totals: self.stored_totals(key)?,
                 bounds: directory.bounds().map(Arc::new),
                 is_unsaved: false,
             };
@@ -209,7 +231,7 @@ impl Directories {
     pub fn check(&self, shard: &mut Shard, write: &DirectoryWrite) -> Result<Checked, NodeError> {
         let old = self.stored(&write.key)?.map(|s| s.directory);
         let checked = change(old.clone(), write)?;
-        let live = self.head(shard, &write.key)?.is_some_and(|head| head.totals.rows > 0);
+        let live = self.head(shard, &write.key)?.is_some_and(|head| head.totals.stats.rows > 0);
         write.check(old.as_ref(), &checked.directory, live)?;
         Ok(checked)
     }
@@ -241,7 +263,7 @@ impl Directories {
         self.records.remove(key);
         self.index.write(batch)?;
         shard.remove(key);
-        let stats = self.head(shard, key)?.map(|h| h.totals).unwrap_or_default();
+        let stats = self.head(shard, key)?.map(|h| h.totals.stats).unwrap_or_default();
         Ok(DirectoryInfo { directory: stored.directory, stats })
     }
 
@@ -290,7 +312,7 @@ impl Directories {
             || if may_wait() { Some(self.changed.lock()) } else { self.changed.try_lock_for(BRIEFLY) };
         // A second attempt follows one that has queued the container in memory only.
         if head.container
-            && totals != head.totals
+            && totals.stats != head.totals.stats
             && (changed().ok_or(NodeError::Overloaded)?.insert(*key) || head.is_unsaved)
         {
             head.is_unsaved = true;
@@ -300,7 +322,7 @@ impl Directories {
             batch.put_cf(self.index.family(Family::Totals), bytes, encode(&totals));
             self.index.write(batch)?;
         }
-        head.is_unsaved &= totals == head.totals;
+        head.is_unsaved &= totals.stats == head.totals.stats;
         head.totals = totals;
         match (moved, refused) {
             (true, _) => Err(NodeError::Moved),
@@ -326,16 +348,14 @@ impl Directories {
                 continue;
             }
             let family = if held.live.is_some() { Family::Rows } else { Family::Tombstones };
-            if let Some((objects, size)) = held.live {
-                totals.rows -= 1;
-                totals.objects -= objects;
-                totals.bytes -= size;
+            if let Some(amounts) = held.live {
+                totals.remove(amounts);
             }
             batch.delete_cf(self.index.family(family), &bytes);
             let digest = Digest::of_row(&key.hash, name, held.timestamp, deleted);
             batch.sums.remove(row_place(head.container, key, name), digest);
         }
-        if head.container && totals != head.totals && self.changed.lock().insert(*key) {
+        if head.container && totals.stats != head.totals.stats && self.changed.lock().insert(*key) {
             batch.put_cf(self.index.family(Family::Changed), directory_key(key), []);
         }
         if !batch.is_empty() {

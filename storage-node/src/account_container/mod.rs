@@ -4,3 +4,4 @@ pub(crate) mod directories;
 pub(crate) mod listing;
 mod records;
 pub(crate) mod rows;
+mod totals;

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 
-use kodiak_storage_api::{Digest, DirectoryKey, NodeError, Row, Stats, Timestamp};
+use kodiak_storage_api::{Digest, DirectoryKey, NodeError, Row, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::account_container::totals::{Amounts, Totals};
 use crate::engine::index::{DIRECTORY_KEY, Family, Index, WriteBatch, encode};
 use crate::replica::digests::row_place;
 
@@ -65,14 +66,14 @@ pub(super) struct RowChange<'a> {
     pub(super) batch: WriteBatch,
     /// Rows of this batch by name, with what counts in the totals: the index does not show them yet.
     pub(super) pending: HashMap<String, Counted>,
-    pub(super) totals: Stats,
+    pub(super) totals: Totals,
 }
 
 #[derive(Clone, Copy)]
 pub(super) struct Counted {
     pub(super) timestamp: Timestamp,
-    /// Objects and bytes of a live row.
-    pub(super) live: Option<(u64, u64)>,
+    /// `None` for a tombstone.
+    pub(super) live: Option<Amounts>,
 }
 
 pub(super) fn stored_row(index: &Index, key: &[u8]) -> Result<Option<Counted>, NodeError> {
@@ -80,7 +81,9 @@ pub(super) fn stored_row(index: &Index, key: &[u8]) -> Result<Option<Counted>, N
         let (timestamp, objects, bytes): (Timestamp, u64, u64) = postcard::take_from_bytes(&value)
             .map(|(counts, _)| counts)
             .map_err(|error| NodeError::Corrupt(format!("listing entry: {error}")))?;
-        return Ok(Some(Counted { timestamp, live: Some((objects, bytes)) }));
+        // Only an entry without bytes can be a link, so the others need not be decoded further.
+        let linked_bytes = if bytes == 0 { decode_row(String::new(), &value)?.linked_bytes() } else { None };
+        return Ok(Some(Counted { timestamp, live: Some(Amounts { objects, bytes, linked_bytes }) }));
     }
     let tombstone = index.get_decoded(Family::Tombstones, key)?;
     Ok(tombstone.map(|timestamp| Counted { timestamp, live: None }))
@@ -101,24 +104,20 @@ impl RowChange<'_> {
             return Ok(());
         }
         let (rows, tombstones) = (self.index.family(Family::Rows), self.index.family(Family::Tombstones));
-        if let Some((objects, bytes)) = old.and_then(|old| old.live) {
-            self.totals.rows -= 1;
-            self.totals.objects -= objects;
-            self.totals.bytes -= bytes;
+        if let Some(amounts) = old.and_then(|old| old.live) {
+            self.totals.remove(amounts);
             if row.deleted {
                 self.batch.delete_cf(rows, &key);
             }
         } else if old.is_some() && !row.deleted {
             self.batch.delete_cf(tombstones, &key);
         }
-        let live = (!row.deleted).then_some((row.objects, row.bytes));
-        if row.deleted {
-            self.batch.put_cf(tombstones, &key, encode(&row.timestamp));
-        } else {
-            self.totals.rows += 1;
-            self.totals.objects += row.objects;
-            self.totals.bytes += row.bytes;
+        let live = (!row.deleted).then(|| Amounts::of(row));
+        if let Some(amounts) = live {
+            self.totals.add(amounts);
             self.batch.put_cf(rows, &key, encode_row(row));
+        } else {
+            self.batch.put_cf(tombstones, &key, encode(&row.timestamp));
         }
         let place = row_place(self.container, &self.directory, &row.name);
         let digest = |at, deleted| Digest::of_row(&self.directory.hash, &row.name, at, deleted);

@@ -9,7 +9,7 @@
 //! | `objects` | policy, hash | where the newest version lies ([`ObjectEntry`]) |
 //! | `blocks` | policy, place, upload, index | where the block lies ([`BlockEntry`]) |
 //! | `directories` | hash | the record of an account or container |
-//! | `totals` | hash | its [`Stats`] |
+//! | `totals` | hash | its totals (`account_container/totals.rs`) |
 //! | `rows` | hash, name | live rows |
 //! | `tombstones` | hash, name | timestamps of deleted rows |
 //! | `expiring` | second, object's key | objects that end |

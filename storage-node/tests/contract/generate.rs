@@ -8,7 +8,7 @@ use kodiak_storage_api::{
     BlockKey, BlockWrite, Bounds, DELETED, DataId, DirectoryChange, DirectoryKey, DirectoryWrite, Extent,
     KeyHash, Layout, ListQuery, NameRange, Names, ObjectKey, ObjectPath, ObjectRecord, ObjectWrite,
     Partition, Partitions, PlacementKey, PolicyIndex, Row, RowDurability, RowTarget, Stamp, Timestamp, Tree,
-    Version, WorkKind,
+    Version, VersionId, WorkKind,
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -230,7 +230,14 @@ impl Generator {
         if self.rng.random() {
             return tombstone;
         }
-        Row { deleted: false, objects: 1, bytes: self.rng.random_range(0..1000), ..tombstone }
+        let bytes = self.rng.random_range(0..1000);
+        let row = Row { deleted: false, objects: 1, bytes, ..tombstone };
+        if !bytes.is_multiple_of(3) {
+            return row;
+        }
+        let link =
+            [("-version", VersionId(row.timestamp).to_string()), ("-version-bytes", bytes.to_string())];
+        Row { bytes: 0, extra: link.map(|(name, value)| (name.to_owned(), value)).into(), ..row }
     }
 
     fn query(&mut self) -> ListQuery {

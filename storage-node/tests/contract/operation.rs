@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use kodiak_storage_api::{
     BlockKey, BlockWrite, BucketSet, DeviceIndex, Digest, DirectoryKey, DirectoryWrite, Item, ItemCopy,
-    ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite, Partition, Partitions, Row, RowDurability,
+    ItemKey, ListQuery, NodeError, Note, ObjectKey, ObjectWrite, Partition, Partitions, Row, RowDurability,
     ScanQuery, StorageNode, Timestamp, Tree, WorkKind,
 };
 
@@ -112,7 +112,10 @@ impl Operation {
                 infos
             })),
             Operation::WriteDirectory(write) => show(node.write_directory(DEVICE, write).await),
-            Operation::ReadDirectory(key) => show(node.read_directory(DEVICE, key).await),
+            Operation::ReadDirectory(key) => {
+                show(node.read_directory(DEVICE, key).await)
+                    + &show(node.note(DEVICE, Note::CurrentVersions(key)).await)
+            }
             Operation::WriteRows { key, rows, durability } => {
                 show(node.write_rows(DEVICE, key, rows, durability).await)
             }

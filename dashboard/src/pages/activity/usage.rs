@@ -39,7 +39,7 @@ struct Space {
     bucket: String,
     objects: u64,
     bytes: u64,
-    version_bytes: u64,
+    old_version_bytes: Option<u64>,
     upload_bytes: u64,
     disk_bytes: u64,
 }
@@ -108,7 +108,7 @@ impl Usage {
         [
             count(space.objects).into(),
             bytes(space.bytes).into(),
-            unless_zero(space.version_bytes),
+            space.old_version_bytes.map_or_else(|| String::from(t("Unknown")).into(), unless_zero),
             unless_zero(space.upload_bytes),
             self.on_disk(space),
         ]
@@ -125,7 +125,8 @@ impl Usage {
     }
 }
 
-const FIGURES: [Text; 5] = [t("Objects"), t("Size"), t("In versions"), t("Unfinished uploads"), t("On disk")];
+const FIGURES: [Text; 5] =
+    [t("Objects"), t("Size"), t("Old versions"), t("Unfinished uploads"), t("On disk")];
 
 fn names(cx: &Context, bucket: &Space) -> [Cell; 2] {
     [bucket_cell(cx, &bucket.account, &bucket.bucket), account_cell(cx, &bucket.account)]
@@ -146,7 +147,7 @@ pub async fn blocks(cx: &Context) -> Result<Vec<Html>> {
     resolve(cx, buckets.cells().into_iter().chain(accounts.cells()).collect()).await;
 
     let mut text: String =
-        t("On disk includes replicas and parity. The account .kodiak holds images, volumes and backups.")
+        t("On disk includes replicas and parity. Accounts that start with a dot are Kodiak's own, and .kodiak holds images, volumes and backups.")
             .into();
     if usage.omitted_buckets > 0 {
         text += " ";

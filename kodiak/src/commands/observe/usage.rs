@@ -12,13 +12,12 @@ use serde_json::json;
 use super::{INVALID_RESPONSE, ask, print_json, print_lines, table};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
-const LISTING_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
 /// See `kodiak usage --help`.
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:
   kodiak usage
-  kodiak usage --bucket backups --old-versions
+  kodiak usage --bucket backups
   kodiak usage --limit 10000 --json")]
 pub struct Usage {
     /// Only this account, such as `AUTH_kodiak`.
@@ -27,9 +26,6 @@ pub struct Usage {
     /// Only buckets of this name.
     #[arg(long)]
     bucket: Option<String>,
-    /// Show old versions apart from current ones. This lists the current objects of each versioned bucket.
-    #[arg(long)]
-    old_versions: bool,
     /// Name at most this many buckets, the largest first.
     #[arg(long, default_value_t = 50)]
     limit: usize,
@@ -42,12 +38,11 @@ pub struct Usage {
 
 /// Runs the command.
 pub fn run(options: Usage) -> Result<()> {
-    let server = options.target.connect(if options.old_versions { LISTING_TIMEOUT } else { TIMEOUT })?;
+    let server = options.target.connect(TIMEOUT)?;
     let query = json!({
         "account": options.account,
         "bucket": options.bucket,
         "limit": options.limit,
-        "old_versions": options.old_versions,
     });
     let usage: observe::Usage =
         serde_json::from_slice(&ask(&server, USAGE_ROUTE, &query)?).context(INVALID_RESPONSE)?;
@@ -55,7 +50,7 @@ pub fn run(options: Usage) -> Result<()> {
     if options.json {
         print_json(&usage)?;
     } else {
-        print_lines(&[options.tables(&usage), notes(&usage)].concat());
+        print_lines(&[tables(&usage), notes(&usage)].concat());
     }
     ensure!(
         usage.unreadable_accounts.is_empty(),
@@ -64,40 +59,33 @@ pub fn run(options: Usage) -> Result<()> {
     Ok(())
 }
 
-impl Usage {
-    fn tables(&self, usage: &observe::Usage) -> Vec<String> {
-        let versions = if self.old_versions { "OLD VERSIONS" } else { "ALL VERSIONS" };
-        let heading = |name| ["OBJECTS", "SIZE", versions, "UNFINISHED UPLOADS", "ON DISK", name];
-        let row = |UsageRow { account, bucket, space, .. }: &UsageRow| match bucket {
-            Some(bucket) => self.cells(space, format!("{account}/{bucket}")),
-            None => self.cells(space, account.clone()),
-        };
-        let total = usage.total.iter().map(|total| self.cells(total, "Total".into()));
+fn tables(usage: &observe::Usage) -> Vec<String> {
+    let heading = |name| ["OBJECTS", "SIZE", "OLD VERSIONS", "UNFINISHED UPLOADS", "ON DISK", name];
+    let row = |UsageRow { account, bucket, space, .. }: &UsageRow| match bucket {
+        Some(bucket) => cells(space, format!("{account}/{bucket}")),
+        None => cells(space, account.clone()),
+    };
+    let total = usage.total.iter().map(|total| cells(total, "Total".into()));
 
-        let mut lines = table(heading("ACCOUNT"), usage.accounts.iter().map(row).chain(total));
-        lines.push(String::new());
-        lines.extend(table(heading("BUCKET"), usage.buckets.iter().map(row)));
-        lines
-    }
+    let mut lines = table(heading("ACCOUNT"), usage.accounts.iter().map(row).chain(total));
+    lines.push(String::new());
+    lines.extend(table(heading("BUCKET"), usage.buckets.iter().map(row)));
+    lines
+}
 
-    fn cells(&self, space: &Space, name: String) -> [String; 6] {
-        let both = |(count, bytes): (u64, u64)| match (count, bytes) {
-            (0, 0) => "-".to_owned(),
-            _ => format!("{} in {count}", ByteSize(bytes)),
-        };
-        let versions = match self.old_versions {
-            true => space.old_versions.zip(space.old_version_bytes).map_or("?".into(), both),
-            false => both((space.versions, space.version_bytes)),
-        };
-        [
-            space.objects.to_string(),
-            ByteSize(space.bytes).to_string(),
-            versions,
-            both((space.uploads, space.upload_bytes)),
-            ByteSize(space.disk_bytes).to_string(),
-            name,
-        ]
-    }
+fn cells(space: &Space, name: String) -> [String; 6] {
+    let both = |(count, bytes): (u64, u64)| match (count, bytes) {
+        (0, 0) => "-".to_owned(),
+        _ => format!("{} in {count}", ByteSize(bytes)),
+    };
+    [
+        space.objects.to_string(),
+        ByteSize(space.bytes).to_string(),
+        space.old_versions.zip(space.old_version_bytes).map_or("?".into(), both),
+        both((space.uploads, space.upload_bytes)),
+        ByteSize(space.disk_bytes).to_string(),
+        name,
+    ]
 }
 
 fn notes(usage: &observe::Usage) -> Vec<String> {
@@ -110,7 +98,7 @@ fn notes(usage: &observe::Usage) -> Vec<String> {
     }
     if usage.accounts.iter().any(|account| account.space.old_versions.is_none()) {
         notes.push(
-            "ALL VERSIONS includes the current ones. Add --old-versions to see the old ones apart.".into(),
+            "A ? means that a bucket's replicas did not report its old versions. They may be down, or not yet upgraded.".into(),
         );
     }
     for node in &usage.nodes {

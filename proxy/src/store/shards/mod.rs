@@ -172,6 +172,14 @@ impl Store {
         Part { key, replicas: map.container_replicas(key), bounds }
     }
 
+    /// Every part of a container's listing that can have entries, including those that are being merged away.
+    pub(super) async fn all_parts(&self, path: &str) -> Result<Vec<Part>, StoreError> {
+        let map = self.newest_map(path).await?.map;
+        let ranges = map.ranges.iter().map(|range| self.part(path, range.home, range.since));
+        let merged = map.left.iter().map(|left| self.part(path, left.home, left.since));
+        Ok(ranges.chain(merged).collect())
+    }
+
     /// The map that is known of a container's listing, if it is known to be split.
     pub(super) fn known_map(&self, path: &str) -> Option<Arc<ShardMap>> {
         self.shards.find(path).map(|known| known.map)
