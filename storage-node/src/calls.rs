@@ -154,7 +154,7 @@ impl StorageNode for Node {
                     return Err(Share::no_vote());
                 }
                 let read = move |device: &Device| device.shared.directories.current_versions(&key);
-                device.blocking_for(Purpose::Listing(key), read).await
+                device.blocking_for(Purpose::Directory(key), read).await
             }
             Note::Close(key, _) | Note::IsOpen(key, _) if !self.has_object(index, &device, key).await? => {
                 Err(Share::no_vote())

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join_all, try_join, try_join_all};
 use kodiak_storage_api::{Entry, ListQuery, Note, NoteReply, PolicyIndex, Replica, Row};
 use serde::{Deserialize, Serialize};
 
@@ -193,8 +193,14 @@ impl Store {
     /// A failure leaves only the old versions unknown, because the other figures come from the account.
     async fn read_current_versions(&self, account: &str, bucket: &mut BucketTotals) {
         let path = format!("{account}/{}", bucket.name);
-        match self.by_newest_map(|| self.current_versions(&path)).await {
-            Ok(current) => bucket.current = current,
+        // The account's totals lag behind the current versions, so their difference would be too small during writes.
+        let hidden = versions_container(&bucket.name);
+        let current = self.by_newest_map(|| self.current_versions(&path));
+        match try_join(current, self.container(account, &hidden)).await {
+            Ok((current, versions)) => {
+                bucket.current = current;
+                bucket.versions = Sum { count: versions.stats.rows, bytes: versions.stats.bytes };
+            }
             Err(error) => tracing::debug!(%error, path, "failed to read the totals of current versions"),
         }
     }
@@ -231,7 +237,7 @@ impl Store {
     }
 }
 
-/// Takes the fullest replica of a majority, as the other totals do. `None` if they all run an older release.
+/// Takes the fullest replica of a majority, as the other totals do. `None` if none of them can tell yet.
 async fn current_versions_in(part: &Part) -> Result<Option<Sum>, StoreError> {
     let note = Note::CurrentVersions(part.key);
     let ask = |_, replica: Replica| {

@@ -96,6 +96,8 @@ pub struct Directories {
     /// Taken from `changed` and not delivered yet.
     taken: Mutex<HashSet<DirectoryKey>>,
     delivered: Mutex<Vec<DirectoryKey>>,
+    /// Containers whose current versions are being counted.
+    pub(super) recounting: Mutex<HashSet<DirectoryKey>>,
 }
 
 /// The lock of a directory's shard, held from the check of a change to its application.
@@ -129,6 +131,7 @@ impl Directories {
             changed: Mutex::new(changed),
             taken: Mutex::default(),
             delivered: Mutex::default(),
+            recounting: Mutex::default(),
         })
     }
 

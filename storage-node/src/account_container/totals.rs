@@ -84,12 +84,16 @@ struct Recount {
 }
 
 impl Directories {
-    /// The response to [`kodiak_storage_api::Note::CurrentVersions`].
+    /// The response to [`kodiak_storage_api::Note::CurrentVersions`]. It is `No` while another request is counting.
     pub fn current_versions(&self, key: &DirectoryKey) -> Result<NoteReply, NodeError> {
         let mut totals = self.stored_totals(key)?;
         if totals.current.is_partial {
-            let recount = self.recount(key)?;
-            totals = self.apply_recount(key, &recount)?;
+            if !self.recounting.lock().insert(*key) {
+                return Ok(NoteReply::No);
+            }
+            let counted = self.recount(key).and_then(|recount| self.apply_recount(key, &recount));
+            self.recounting.lock().remove(key);
+            totals = counted?;
         }
         let Current { count: Wrapping(count), bytes: Wrapping(bytes), .. } = totals.current;
         Ok(NoteReply::CurrentVersions { entries: totals.stats.rows, count, bytes })
@@ -200,6 +204,19 @@ mod tests {
         assert!(!directories.stored_totals(&KEY).unwrap().current.is_partial, "it would be counted again");
         let expected = NoteReply::CurrentVersions { entries: 3, count: 3, bytes: 245 };
         assert_eq!(directories.current_versions(&KEY), Ok(expected));
+    }
+
+    #[test]
+    fn only_one_request_counts_a_container() {
+        let folder = tempfile::tempdir().unwrap();
+        let directories = upgraded(&folder);
+        directories.recounting.lock().insert(KEY);
+        assert_eq!(directories.current_versions(&KEY), Ok(NoteReply::No));
+
+        directories.recounting.lock().clear();
+        let expected = NoteReply::CurrentVersions { entries: 3, count: 3, bytes: 3210 };
+        assert_eq!(directories.current_versions(&KEY), Ok(expected));
+        assert!(directories.recounting.lock().is_empty());
     }
 
     #[test]

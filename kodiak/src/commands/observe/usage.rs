@@ -98,7 +98,8 @@ fn notes(usage: &observe::Usage) -> Vec<String> {
     }
     if usage.accounts.iter().any(|account| account.space.old_versions.is_none()) {
         notes.push(
-            "A ? means that a bucket's replicas did not report its old versions. They may be down, or not yet upgraded.".into(),
+            "A ? means that a bucket's old versions are not known yet. If it stays, run `kodiak status`."
+                .into(),
         );
     }
     for node in &usage.nodes {
