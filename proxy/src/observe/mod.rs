@@ -10,6 +10,7 @@ mod failures;
 mod filter;
 mod meters;
 pub(crate) mod record;
+mod request;
 mod sink;
 mod slowest;
 mod tally;
@@ -25,10 +26,11 @@ use std::sync::Arc;
 
 pub use cluster::{Host, NodeState};
 pub use filter::StatusRange;
+pub use request::Request;
 pub use tally::Traffic;
 pub use text::printable;
 pub use top::{Busy, BusyRow, Disk, Top};
-pub use trace::{Request, Trace};
+pub use trace::Trace;
 pub(crate) use usage::UsageError;
 pub use usage::{Usage, UsageRow};
 

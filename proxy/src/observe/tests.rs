@@ -12,7 +12,7 @@ use super::slowest::{MINUTES, PER_MINUTE, Slowest};
 use super::tally::{MAX_NAMES, Order, Tally};
 use super::trace::Buffer;
 use super::watches::{EXPIRY, MAX_WATCHES, Reader, Watches};
-use super::{Traffic, printable};
+use super::{Request, Traffic, printable};
 
 fn start(at: Instant) -> Start<'static> {
     Start { at, id: "tx", api: "s3", method: "GET", address: Ipv4Addr::LOCALHOST.into() }
@@ -24,6 +24,12 @@ fn draft(millis: u64) -> Draft {
     draft.reset(start(at));
     draft.finish(at + Duration::from_millis(millis));
     draft
+}
+
+fn keys_in(buffer: Buffer) -> Vec<String> {
+    let array = buffer.into_array().unwrap();
+    let requests: Vec<Request<'_>> = serde_json::from_str(array.get()).unwrap();
+    requests.into_iter().map(|request| request.key.into_owned()).collect()
 }
 
 fn reader(id: usize) -> Reader {
@@ -46,8 +52,7 @@ async fn a_request_inherits_nothing_from_the_previous_one() {
     late.await;
     drop(second);
 
-    let keys: Vec<String> = poll().requests.into_iter().map(|request| request.key).collect();
-    assert_eq!(keys, ["한".repeat(341), String::new()]);
+    assert_eq!(keys_in(poll()), ["한".repeat(341), String::new()]);
 }
 
 #[test]
@@ -56,7 +61,7 @@ fn a_full_buffer_counts_what_it_drops() {
     let draft = draft(1);
     (0..20_000).for_each(|_| buffer.add(&draft));
     assert!(buffer.dropped > 10_000);
-    assert_eq!(buffer.requests.len() as u64 + buffer.dropped, 20_000);
+    assert_eq!(buffer.dropped + keys_in(buffer).len() as u64, 20_000);
 }
 
 #[test]

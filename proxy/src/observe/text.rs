@@ -6,7 +6,7 @@ use std::fmt::{self, Display, Formatter, Write};
 
 use unicode_properties::{GeneralCategory, UnicodeGeneralCategory};
 
-use super::trace::{Request, Trace};
+use super::{Request, Trace};
 
 /// A line names this many of a request's devices.
 const DISKS_SHOWN: usize = 3;
@@ -31,10 +31,11 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     safe.into()
 }
 
-impl Trace {
+impl Trace<'_> {
     /// Reads the body of the route's response.
-    pub fn parse(json: &[u8]) -> serde_json::Result<Trace> {
-        serde_json::from_slice(json)
+    pub fn parse(json: &[u8]) -> serde_json::Result<Trace<'_>> {
+        // One check of the whole body is faster than one for each string.
+        serde_json::from_str(str::from_utf8(json).map_err(serde::de::Error::custom)?)
     }
 
     /// One printable line for each request.
@@ -47,7 +48,7 @@ impl Trace {
         self.lines(|line, request| *line = serde_json::to_string(request).unwrap_or_default())
     }
 
-    fn lines(&self, write: impl Fn(&mut String, &Request)) -> String {
+    fn lines(&self, write: impl Fn(&mut String, &Request<'_>)) -> String {
         let mut lines = String::new();
         let mut line = String::new();
         for request in &self.requests {
@@ -70,19 +71,19 @@ impl Display for Millis {
     }
 }
 
-impl Display for Request {
+impl Display for Request<'_> {
     fn fmt(&self, line: &mut Formatter<'_>) -> fmt::Result {
         let Request { node, status, api, operation, bucket, key, .. } = self;
         let time = self.time.get(11..23).unwrap_or(&self.time);
         write!(line, "{time} {node} {status} {api} {operation} ")?;
-        match (bucket.as_str(), key.as_str()) {
+        match (&**bucket, &**key) {
             ("", "") => line.write_str("-")?,
             (_, "") => line.write_str(bucket)?,
             _ => write!(line, "{bucket}/{key}")?,
         }
 
         let user = [&self.limited_key, &self.user].into_iter().find(|name| !name.is_empty());
-        write!(line, "  {}", user.map_or("-", String::as_str))?;
+        write!(line, "  {}", user.map_or("-", |name| name))?;
         if let Some(address) = self.address {
             write!(line, " {address}")?;
         }
@@ -96,7 +97,7 @@ impl Display for Request {
     }
 }
 
-impl Request {
+impl Request<'_> {
     fn write_times(&self, line: &mut Formatter<'_>) -> fmt::Result {
         write!(line, "  {} ms (auth {}", Millis(self.total_us), Millis(self.auth_us))?;
         let phases = [

@@ -1,20 +1,17 @@
 //! Single requests: those since a reader's previous poll, the slowest recent ones, or the latest failures.
 
-use std::borrow::Cow;
 use std::cmp::Reverse;
-use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Instant;
 
-use kodiak_storage_api::Timestamp;
 use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::Observer;
 use super::cluster::{NodeState, Question};
 use super::filter::Filter;
-use super::record::{Draft, Phase};
-use super::watches::Reader;
-use crate::http::iso_date;
+use super::record::Draft;
+use super::request::Request;
+use super::watches::{Collected, Reader};
 
 /// What one node keeps for one reader. Further requests are only counted.
 const BUFFER_BYTES: usize = 2 << 20;
@@ -39,139 +36,38 @@ enum Source {
 }
 
 /// Requests of all nodes.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Deserialize)]
 #[non_exhaustive]
-pub struct Trace {
+pub struct Trace<'a> {
     /// Every member of the cluster.
     pub nodes: Vec<NodeState>,
     /// In the order in which they ended, unless the slowest were requested. Those are sorted by duration.
-    pub requests: Vec<Request>,
+    #[serde(borrow)]
+    pub requests: Vec<Request<'a>>,
 }
 
-/// A finished request. `docs/activity.md` describes its JSON, which leaves out unknown values.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Request {
-    pub(super) time: String,
-    pub(super) node: String,
-    pub(super) request_id: String,
-    pub(super) api: Cow<'static, str>,
-    pub(super) operation: String,
-    pub(super) address: Option<IpAddr>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) user: String,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) limited_key: String,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) account: String,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) bucket: String,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) key: String,
-    pub(super) status: u16,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) error: Cow<'static, str>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    pub(super) reason: String,
-    pub(super) received_bytes: u64,
-    pub(super) sent_bytes: u64,
-    pub(super) total_us: u64,
-    pub(super) auth_us: u64,
-    pub(super) rate_limit_us: u64,
-    pub(super) receive_us: u64,
-    pub(super) store_us: u64,
-    pub(super) send_us: u64,
-    /// The slowest first.
-    pub(super) disks: Vec<DiskCalls>,
-    #[serde(skip_serializing_if = "is_zero")]
-    pub(super) other_calls: u32,
+/// A [`Trace`] on its way to the reader.
+#[derive(Serialize)]
+pub(crate) struct EncodedTrace {
+    nodes: Vec<NodeState>,
+    requests: Box<RawValue>,
 }
 
-/// A request's reads, or its writes, of one device.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct DiskCalls {
-    /// `None` if the cluster map changed during the request.
-    pub(super) name: Option<Arc<str>>,
-    pub(super) kind: Cow<'static, str>,
-    pub(super) calls: u32,
-    pub(super) busy_us: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    pub(super) failed: u32,
-    #[serde(skip_serializing_if = "is_zero")]
-    pub(super) unfinished: u32,
+/// One node's response.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Part {
+    /// An array of [`Request`]s.
+    requests: Box<RawValue>,
+    sequence: Option<u64>,
+    dropped: Option<u64>,
 }
 
-fn is_zero(count: &u32) -> bool {
-    *count == 0
-}
-
-impl Request {
-    fn of(draft: &Draft) -> Request {
-        let disks = draft.calls.iter().map(|calls| DiskCalls {
-            name: calls.name.clone(),
-            kind: calls.kind.into(),
-            calls: calls.started,
-            busy_us: calls.busy.as_micros() as u64,
-            failed: calls.failed,
-            unfinished: calls.started - calls.answered - calls.failed,
-        });
-        let mut disks: Vec<_> = disks.collect();
-        disks.sort_by_key(|disk| Reverse(disk.busy_us));
-
-        let spent = |phase| draft.spent(phase).as_micros() as u64;
-        Request {
-            time: iso_date(Timestamp::from_micros(draft.ended, 0)) + "Z",
-            node: String::new(),
-            request_id: draft.id.to_string(),
-            api: draft.api.into(),
-            operation: draft.names.operation.to_string(),
-            address: draft.address,
-            user: draft.names.user.to_string(),
-            limited_key: draft.names.limited_key.to_string(),
-            account: draft.names.account.to_string(),
-            bucket: draft.names.bucket.to_string(),
-            key: draft.names.key.to_string(),
-            status: draft.status,
-            error: draft.error.into(),
-            reason: draft.reason().to_owned(),
-            received_bytes: draft.received,
-            sent_bytes: draft.sent,
-            total_us: draft.took.as_micros() as u64,
-            auth_us: spent(Phase::Auth),
-            rate_limit_us: spent(Phase::RateLimit),
-            receive_us: spent(Phase::Receive),
-            store_us: spent(Phase::Store),
-            send_us: spent(Phase::Send),
-            disks,
-            other_calls: draft.other_calls,
-        }
-    }
-
-    fn bytes_in_memory(&self) -> usize {
-        let Request { time, request_id, operation, user, limited_key, account, bucket, key, reason, .. } =
-            self;
-        let texts = [time, request_id, operation, user, limited_key, account, bucket, key, reason];
-        size_of::<Request>() + size_of_val(&*self.disks) + texts.into_iter().map(String::len).sum::<usize>()
-    }
-}
-
-fn keep_slowest(requests: &mut Vec<Request>, limit: usize) {
-    requests.sort_by_key(|request| Reverse(request.auth_us + request.rate_limit_us + request.store_us));
-    requests.truncate(limit);
-}
-
-fn keep_latest(requests: &mut Vec<Request>, limit: usize) {
-    requests.sort_by(|one, other| one.time.cmp(&other.time));
-    requests.drain(..requests.len().saturating_sub(limit));
-}
-
-/// The requests that wait for one reader.
+/// The requests that wait for one reader, as the beginning of a JSON array.
 #[derive(Default)]
 pub(super) struct Buffer {
     filter: Filter,
-    bytes: usize,
-    pub(super) requests: Vec<Request>,
+    node: String,
+    json: Vec<u8>,
     pub(super) dropped: u64,
 }
 
@@ -180,70 +76,85 @@ impl Buffer {
         if !self.filter.matches(draft) {
             return;
         }
-        if self.bytes >= BUFFER_BYTES {
+        if self.json.len() >= BUFFER_BYTES {
             self.dropped += 1;
             return;
         }
-        let request = Request::of(draft);
-        self.bytes += request.bytes_in_memory();
-        self.requests.push(request);
+        self.json.push(if self.json.is_empty() { b'[' } else { b',' });
+        // Writing plain values to a vector cannot fail.
+        let _ = serde_json::to_writer(&mut self.json, &Request::of(draft, &self.node));
+    }
+
+    pub(super) fn into_array(mut self) -> serde_json::Result<Box<RawValue>> {
+        self.json.extend_from_slice(if self.json.is_empty() { b"[]" } else { b"]" });
+        serde_json::from_slice(&self.json)
     }
 }
 
-/// One node's response.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Part {
-    requests: Vec<Request>,
-    sequence: Option<u64>,
-    dropped: Option<u64>,
+impl Source {
+    /// Puts the requests in their order, and applies the limit.
+    fn select(self, mut requests: Vec<Request<'_>>) -> serde_json::Result<Box<RawValue>> {
+        if let Source::Slowest(limit) = self {
+            requests
+                .sort_by_key(|request| Reverse(request.auth_us + request.rate_limit_us + request.store_us));
+            requests.truncate(limit);
+        } else {
+            requests.sort_by(|one, other| one.time.cmp(&other.time));
+        }
+        if let Source::Failed(limit) = self {
+            requests.drain(..requests.len().saturating_sub(limit));
+        }
+        to_raw_value(&requests)
+    }
+
+    /// Each array is in order and within the limit already.
+    fn merge(self, mut arrays: Vec<Box<RawValue>>) -> serde_json::Result<Box<RawValue>> {
+        if arrays.len() == 1 {
+            return Ok(arrays.remove(0));
+        }
+        let mut requests = Vec::new();
+        for array in &arrays {
+            requests.append(&mut serde_json::from_str(array.get())?);
+        }
+        self.select(requests)
+    }
 }
 
 impl Observer {
     pub(super) fn own_trace(&self, TraceQuery { source, filter }: &TraceQuery) -> Result<Part, String> {
         let now = Instant::now();
-        let select = |draft: &Draft| filter.matches(draft).then(|| Request::of(draft));
-        match *source {
+        let node = self.host.name();
+        let matching = |draft: &Draft| filter.matches(draft).then(|| draft.clone());
+        let drafts = match *source {
+            Source::Slowest(_) => self.sink.slowest.read(now, matching),
+            Source::Failed(_) => self.sink.failures.read(matching),
             Source::Live(reader) => {
-                let next = Buffer { filter: filter.clone(), ..Buffer::default() };
-                let collected = self.sink.traces.poll(reader, next, now)?;
-                let Buffer { requests, dropped, .. } = collected.content;
-                Ok(Part { requests, sequence: Some(collected.sequence), dropped: Some(dropped) })
+                let next = Buffer { filter: filter.clone(), node: node.to_owned(), ..Buffer::default() };
+                let Collected { content, sequence, .. } = self.sink.traces.poll(reader, next, now)?;
+                let dropped = Some(content.dropped);
+                let requests = content.into_array().map_err(|error| error.to_string())?;
+                return Ok(Part { requests, sequence: Some(sequence), dropped });
             }
-            Source::Slowest(limit) => {
-                let mut requests = self.sink.slowest.read(now, select);
-                keep_slowest(&mut requests, limit);
-                Ok(Part { requests, sequence: None, dropped: None })
-            }
-            Source::Failed(limit) => {
-                let mut requests = self.sink.failures.read(select);
-                keep_latest(&mut requests, limit);
-                Ok(Part { requests, sequence: None, dropped: None })
-            }
-        }
+        };
+
+        let requests = source.select(drafts.iter().map(|draft| Request::of(draft, node)).collect());
+        Ok(Part { requests: requests.map_err(|error| error.to_string())?, sequence: None, dropped: None })
     }
 
-    pub(crate) async fn trace(&self, query: TraceQuery) -> Trace {
+    pub(crate) async fn trace(&self, query: TraceQuery) -> serde_json::Result<EncodedTrace> {
         let source = query.source;
         let own = self.own_trace(&query);
 
-        let mut trace = Trace::default();
+        let mut nodes = Vec::new();
+        let mut arrays = Vec::new();
         for (mut node, part) in self.gather(&Question::Trace(query), own).await {
             if let Some(Part { requests, sequence, dropped }) = part {
                 node.sequence = sequence;
                 node.dropped = dropped;
-                let named =
-                    requests.into_iter().map(|request| Request { node: node.name.clone(), ..request });
-                trace.requests.extend(named);
+                arrays.push(requests);
             }
-            trace.nodes.push(node);
+            nodes.push(node);
         }
-
-        match source {
-            Source::Live(_) if trace.nodes.len() == 1 => {}
-            Source::Live(_) => trace.requests.sort_by(|one, other| one.time.cmp(&other.time)),
-            Source::Slowest(limit) => keep_slowest(&mut trace.requests, limit),
-            Source::Failed(limit) => keep_latest(&mut trace.requests, limit),
-        }
-        trace
+        Ok(EncodedTrace { nodes, requests: source.merge(arrays)? })
     }
 }

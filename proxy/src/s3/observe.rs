@@ -79,6 +79,10 @@ fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, S3Error> {
         .map_err(|error| S3Error::invalid_argument(format!("Invalid query: {error}.")))
 }
 
+fn unavailable(why: String) -> S3Error {
+    S3Error::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", why)
+}
+
 impl S3Front {
     /// Records the requests of this front's listener, and serves the observer's routes. Call it before serving.
     pub fn serve_observer(&self, observer: Arc<Observer>) {
@@ -116,7 +120,10 @@ impl S3Front {
         record::hide();
 
         if call.has(TRACE_ROUTE) {
-            return json(&observer.trace(parse(&body)?).await);
+            let trace = observer.trace(parse(&body)?).await;
+            return json(
+                &trace.map_err(|error| unavailable(format!("A node sent an invalid trace: {error}.")))?,
+            );
         }
         if call.has(TOP_ROUTE) {
             return json(&observer.top(parse(&body)?).await);
@@ -124,9 +131,7 @@ impl S3Front {
         match observer.usage(parse(&body)?).await {
             Ok(usage) => json(&usage),
             Err(UsageError::Invalid(why)) => Err(S3Error::invalid_argument(why)),
-            Err(UsageError::Unavailable(why)) => {
-                Err(S3Error::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", why))
-            }
+            Err(UsageError::Unavailable(why)) => Err(unavailable(why)),
         }
     }
 }

@@ -15,6 +15,9 @@ use serde_json::{Value, json};
 use super::{INVALID_RESPONSE, ask, print_json};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Follows a poll that returned at least [`BUSY_REQUESTS`], so that the nodes' buffers do not overflow.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(40);
+const BUSY_REQUESTS: usize = 200;
 const RECORDED_SHOWN: usize = 20;
 
 /// See `kodiak trace --help`.
@@ -74,11 +77,16 @@ pub fn run(options: Trace) -> Result<()> {
         return reader.follow();
     };
 
-    let trace = reader.fetch(source)?;
+    let body = reader.fetch(source)?;
+    let trace = parse(&body)?;
     if trace.requests.is_empty() {
         complain(format_args!("{if_empty}"));
     }
     reader.print(trace)
+}
+
+fn parse(body: &[u8]) -> Result<observe::Trace<'_>> {
+    observe::Trace::parse(body).context(INVALID_RESPONSE)
 }
 
 struct Reader {
@@ -93,7 +101,8 @@ impl Reader {
         let id: u64 = rand::random();
         let live = |last: bool| json!({ "live": { "id": id, "last": last } });
 
-        let first = self.fetch(live(false))?;
+        let body = self.fetch(live(false))?;
+        let first = parse(&body)?;
         let traced = first.nodes.iter().filter(|node| node.problem.is_none()).count();
         complain(format_args!(
             "Tracing {traced} of {} nodes. Times are UTC. Press Ctrl-C to stop.",
@@ -103,13 +112,16 @@ impl Reader {
 
         let begun = Instant::now();
         let mut polled = begun;
+        let mut interval = POLL_INTERVAL;
         let mut left = self.options.count.map_or(usize::MAX, NonZeroUsize::get);
         while left > 0 {
-            std::thread::sleep(POLL_INTERVAL.saturating_sub(polled.elapsed()));
+            std::thread::sleep(interval.saturating_sub(polled.elapsed()));
             polled = Instant::now();
             let is_last = self.options.duration.is_some_and(|duration| polled - begun >= duration);
 
-            let mut trace = self.fetch(live(is_last))?;
+            let body = self.fetch(live(is_last))?;
+            let mut trace = parse(&body)?;
+            interval = if trace.requests.len() < BUSY_REQUESTS { POLL_INTERVAL } else { BUSY_POLL_INTERVAL };
             trace.requests.truncate(left);
             left -= trace.requests.len();
             self.print(trace)?;
@@ -120,7 +132,7 @@ impl Reader {
         self.fetch(live(true)).map(drop)
     }
 
-    fn fetch(&self, source: Value) -> Result<observe::Trace> {
+    fn fetch(&self, source: Value) -> Result<Vec<u8>> {
         let Trace { account, bucket, key, user, status, slower_than, .. } = &self.options;
         let filter = json!({
             "account": account,
@@ -130,12 +142,11 @@ impl Reader {
             "status": status,
             "slower_than_us": u64::try_from(slower_than.unwrap_or_default().as_micros()).unwrap_or(u64::MAX),
         });
-        let body = ask(&self.server, TRACE_ROUTE, &json!({ "source": source, "filter": filter }))?;
-        observe::Trace::parse(&body).context(INVALID_RESPONSE)
+        ask(&self.server, TRACE_ROUTE, &json!({ "source": source, "filter": filter }))
     }
 
     /// Notices go to standard output too, so that a saved trace shows its gaps.
-    fn print(&mut self, trace: observe::Trace) -> Result<()> {
+    fn print(&mut self, trace: observe::Trace<'_>) -> Result<()> {
         let lines = if self.options.json { trace.json_lines() } else { trace.text_lines() };
         if let Some(lines) = lines.strip_suffix('\n') {
             say!("{lines}");
