@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 pub const LOGIN: &str = "Login";
 /// The detail of an entry whose caller has named a user, but has not proved to be that user.
 pub const UNVERIFIED: &str = "unverified";
+/// The detail of an entry whose caller was a cloud administrator, unless the resource is in the caller's own project.
+pub const AS_ADMIN: &str = "as_admin";
 /// The status of a request whose client left before the response. It may have taken effect.
 pub const CLIENT_CLOSED: u16 = 499;
 

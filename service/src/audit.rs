@@ -66,8 +66,12 @@ pub fn token_issued(token: &Token) {
 pub(crate) fn set_caller(asker: &Asker) {
     use crate::delegation::Delegation::{ApplicationCredential, Trust};
     let is_cloud_wide = matches!(asker.scope, Scope::System | Scope::Project { is_admin_project: true, .. });
-    names::note_admin(is_cloud_wide && has_role(asker, "admin"));
+    let is_admin = is_cloud_wide && has_role(asker, "admin");
+    names::note_admin(is_admin);
     audit::amend(|entry| {
+        if is_admin {
+            entry.details.insert(audit::AS_ADMIN.into(), "true".into());
+        }
         (entry.user, entry.user_name) = (asker.user.id.clone(), asker.user.name.clone());
         if let Scope::Project { project, .. } = &asker.scope {
             (entry.account, entry.project) = (account(&project.id), project.name.clone());

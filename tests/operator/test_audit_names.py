@@ -38,10 +38,10 @@ class Caller:
         wait_for(self.volume, f"/volumes/{volume}", "available")
         return volume
 
-    def trail(self):
+    def trail(self, terms=""):
         """The entries that the caller's project reads, as text."""
         api = Api(self.node.endpoints()["s3"]["url"], {"Authorization": f"Bearer {self.token}"})
-        return api("GET", "/", params={"kodiak-audit": "limit=1000"}).text
+        return api("GET", "/", params={"kodiak-audit": f"limit=1000 {terms}"}).text
 
 
 @pytest.fixture(scope="module")
@@ -198,6 +198,29 @@ def test_a_refusal_names_only_what_the_caller_may_read(node, admin):
     assert "sam tried to create snapshot copy of a volume" in sentences(node, "user=sam")
     assert server in stranger.trail() and "hidden-" not in stranger.trail()
     assert "hidden-user" not in owner.trail()
+
+
+def test_a_member_of_the_admin_project_reads_no_name_from_outside_it(node, admin):
+    owner = new_user(admin, "petra", "private-project")
+    colleague = new_user(admin, "carl", "admin")
+    server, volume = owner.new_server("private-server"), owner.new_volume("private-volume")
+    user = admin.identity.create("/users", user={"name": "private-user"})["id"]
+
+    admin.compute("PUT", f"/servers/{server}", json={"server": {"name": "private-renamed"}})
+    assert not admin.volume.send("POST", f"/volumes/{volume}/action", json={"os-extend": {"new_size": 1}}).ok
+    admin.volume("DELETE", f"/volumes/{volume}")
+    admin.identity("DELETE", f"/users/{user}")
+    admin.new_server("team-server")
+    admin.volume("DELETE", f"/volumes/{admin.new_volume('team-volume')}")
+
+    trail = colleague.trail()
+    assert server in trail and "private-" not in trail
+    assert "team-server" in trail and "team-volume" in trail
+    # A search must not confirm a guess.
+    assert json.loads(colleague.trail("private-"))["entries"] == []
+    assert "private-renamed" in owner.trail()
+    assert "admin deleted volume private-volume (project private-project)" in sentences(node, "private-volume")
+    assert "admin deleted user private-user" in sentences(node, "private-user")
 
 
 def test_a_failed_launch_has_the_requested_name(node, admin):

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_listener::audit::Entry;
+use kodiak_listener::audit::{AS_ADMIN, Entry};
 use kodiak_storage_api::{ListQuery, ObjectPath, PolicyIndex};
 use serde::Serialize;
 
@@ -78,6 +78,11 @@ async fn policy(store: &Store) -> Result<Option<PolicyIndex>, StoreError> {
     }
 }
 
+/// Whether a detail holds the name of a resource or project.
+fn is_name(key: &str) -> bool {
+    matches!(key, "name" | "previous_name" | "owner_project") || key.starts_with("name.")
+}
+
 /// Stores one segment of the spool.
 pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration) -> Result<(), StoreError> {
     let mut batches = BTreeMap::<_, (Id, Id, Vec<u8>)>::new();
@@ -95,6 +100,10 @@ pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration)
         // A refused caller must not learn that the resource exists, or who owns it.
         if entry.status >= 400 {
             entry.owner.clear();
+        }
+        // An administrator's project can have owners who are no administrators.
+        if entry.details.contains_key(AS_ADMIN) {
+            entry.details.retain(|key, _| !is_name(key));
         }
         add(Some(&entry.account), &entry);
     }

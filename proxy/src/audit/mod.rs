@@ -184,6 +184,7 @@ impl Trail {
         .into();
         if entry.owner == entry.account {
             entry.owner.clear();
+            entry.details.remove(audit::AS_ADMIN);
         }
     }
 }

@@ -7,7 +7,8 @@
 //! - A record in an attribute such as `volume_id` becomes `id.volume` and `name.volume`.
 //!
 //! The caller's project and the resource's project both read the entry. A request that fails therefore names only
-//! what the caller may read anyway, and an attribute never names a record of a third project.
+//! what the caller may read anyway, and an attribute never names a record of a third project. What only an
+//! administrator may read is left out of the copy for the administrator's project: see [`audit::AS_ADMIN`].
 
 use std::sync::Arc;
 
