@@ -18,8 +18,10 @@ use serde::{Deserialize, Serialize};
 pub const LOGIN: &str = "Login";
 /// The detail of an entry whose caller has named a user, but has not proved to be that user.
 pub const UNVERIFIED: &str = "unverified";
-/// The detail of an entry whose caller was a cloud administrator, unless the resource is in the caller's own project.
+/// The detail of an entry whose caller was a cloud administrator.
 pub const AS_ADMIN: &str = "as_admin";
+/// The detail with the ID of the resource's user, if that is not the caller.
+pub const OWNER_USER: &str = "owner_user";
 /// The status of a request whose client left before the response. It may have taken effect.
 pub const CLIENT_CLOSED: u16 = 499;
 

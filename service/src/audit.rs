@@ -121,6 +121,15 @@ fn set_owner(project: &str) {
     });
 }
 
+/// Records that the resource belongs to a user and not to a project, as a key pair does.
+pub fn set_owner_user(id: &str) {
+    audit::amend(|entry| {
+        if entry.user != id {
+            entry.details.insert(audit::OWNER_USER.into(), id.into());
+        }
+    });
+}
+
 /// Records the names of the attributes in an authenticated request. Of the values, only booleans and the name of a
 /// resource cannot be secrets.
 pub(crate) fn set_body(body: &[u8]) {
@@ -215,10 +224,12 @@ async fn run(action: String, pattern: &'static str, is_open: bool, request: Requ
         }
         notes.write(entry, has_succeeded);
     });
+    let response =
+        if is_open || !has_succeeded { response } else { identify_resource(service, response).await };
     if let Some(gate) = &gate {
         name_owner(gate, &notes).await;
     }
-    if is_open || !has_succeeded { response } else { identify_resource(response).await }
+    response
 }
 
 /// Names the project whose resource an administrator has changed. Calls between services are spared the lookup.
@@ -234,7 +245,7 @@ async fn name_owner(gate: &Gate, notes: &Notes) {
 }
 
 /// The path of a creation does not name the new resource, but its response does.
-async fn identify_resource(response: Response) -> Response {
+async fn identify_resource(service: &str, response: Response) -> Response {
     if !response.body().size_hint().exact().is_some_and(|size| (1..=MAX_RESPONSE as u64).contains(&size)) {
         return response;
     }
@@ -248,6 +259,10 @@ async fn identify_resource(response: Response) -> Response {
     let is_free_form = |name: &str| name.starts_with("meta") || name.ends_with("_specs");
     let resource = envelope(&body).filter(|(name, _)| !is_free_form(name)).map_or(&body, |(_, inner)| inner);
     let all = resource.as_array().map_or(std::slice::from_ref(resource), Vec::as_slice);
+    // A resource such as a security group's rule gets its parent's project, whichever one the request named.
+    if service == "network" {
+        all.iter().filter_map(|resource| resource["project_id"].as_str()).for_each(set_owner);
+    }
     audit::detail("access", &join_values(all, &["access"]));
     audit::amend(|entry| set_subject(entry, join_values(all, &["id"]), join_values(all, &NAME_FIELDS)));
     Response::from_parts(parts, Body::from(bytes))

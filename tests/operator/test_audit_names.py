@@ -201,26 +201,47 @@ def test_a_refusal_names_only_what_the_caller_may_read(node, admin):
 
 
 def test_a_member_of_the_admin_project_reads_no_name_from_outside_it(node, admin):
-    owner = new_user(admin, "petra", "private-project")
+    owner = new_user(admin, "private-petra", "private-project")
     colleague = new_user(admin, "carl", "admin")
     server, volume = owner.new_server("private-server"), owner.new_volume("private-volume")
+    offered = {"volume_id": owner.new_volume("private-offer"), "name": "private-transfer"}
+    transfer = owner.volume.create("/volume-transfers", transfer=offered)["id"]
     user = admin.identity.create("/users", user={"name": "private-user"})["id"]
+    projects = {project["name"]: project["id"] for project in admin.identity("GET", "/projects").json()["projects"]}
+    [role] = admin.identity("GET", "/roles?name=member").json()["roles"]
+    swift = Api(node.endpoints()["s3"]["url"], {"X-Auth-Token": admin.token})
 
     admin.compute("PUT", f"/servers/{server}", json={"server": {"name": "private-renamed"}})
-    assert not admin.volume.send("POST", f"/volumes/{volume}/action", json={"os-extend": {"new_size": 1}}).ok
+    admin.compute.create("/os-keypairs", keypair={"name": "private-key", "public_key": PUBLIC_KEY, "user_id": user})
+    admin.compute("DELETE", f"/os-keypairs/private-key?user_id={user}")
+    swift("PUT", f"/v1/AUTH_{projects['private-project']}/private-bucket", headers={"X-Container-Read": "private-acl"})
+    refused = [
+        admin.volume.send("POST", f"/volumes/{volume}/action", json={"os-extend": {"new_size": 1}}),
+        admin.volume.send("POST", f"/volume-transfers/{transfer}/accept", json={"accept": {"auth_key": "wrong"}}),
+        admin.identity.send("DELETE", f"/projects/{projects['admin']}/users/{user}/roles/{role['id']}"),
+    ]
+    assert not any(response.ok for response in refused)
     admin.volume("DELETE", f"/volumes/{volume}")
     admin.identity("DELETE", f"/users/{user}")
-    admin.new_server("team-server")
-    admin.volume("DELETE", f"/volumes/{admin.new_volume('team-volume')}")
+    own_volume = colleague.new_volume("team-volume")
+    admin.volume("DELETE", f"/volumes/{own_volume}")
 
-    trail = colleague.trail()
-    assert server in trail and "private-" not in trail
-    assert "team-server" in trail and "team-volume" in trail
+    assert "private-" not in colleague.trail()
     # A search must not confirm a guess.
     assert json.loads(colleague.trail("private-"))["entries"] == []
-    assert "private-renamed" in owner.trail()
+    assert own_volume in colleague.trail("user=admin DELETE")
+    assert "private-renamed" in owner.trail() and "private-bucket" in owner.trail()
     assert "admin deleted volume private-volume (project private-project)" in sentences(node, "private-volume")
     assert "admin deleted user private-user" in sentences(node, "private-user")
+
+
+def test_a_project_sees_the_rule_that_an_administrator_adds_to_its_group(node, admin):
+    owner = new_user(admin, "gwen", "guarded")
+    group = owner.network.create("/security-groups", security_group={"name": "wall"})["id"]
+    rule = {"security_group_id": group, "direction": "ingress"}
+    rule = admin.network.create("/security-group-rules", security_group_rule=rule)["id"]
+
+    assert rule in owner.trail("user=admin")
 
 
 def test_a_failed_launch_has_the_requested_name(node, admin):

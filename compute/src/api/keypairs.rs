@@ -76,6 +76,7 @@ fn brief<'a>(call: &Call, keypair: &'a Keypair) -> KeypairView<'a> {
 fn owner<'a>(call: &'a Call, named: Option<&'a str>) -> Result<&'a str> {
     call.accepts(KEYPAIRS_OF_USERS, "user_id", &named)?;
     let user = named.unwrap_or(call.user());
+    kodiak_service::audit::set_owner_user(user);
     let target = [of(call.project().unwrap_or_default()), vec![("user_id", user.to_owned())]].concat();
     call.context.permit(&target).map(|()| user)
 }

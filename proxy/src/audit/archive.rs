@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_listener::audit::{AS_ADMIN, Entry};
+use kodiak_listener::audit::{AS_ADMIN, Entry, OWNER_USER};
 use kodiak_storage_api::{ListQuery, ObjectPath, PolicyIndex};
 use serde::Serialize;
 
@@ -78,15 +78,32 @@ async fn policy(store: &Store) -> Result<Option<PolicyIndex>, StoreError> {
     }
 }
 
-/// Whether a detail holds the name of a resource or project.
+/// What the owners of the caller's account may read of an entry.
+fn for_callers_account(mut entry: Entry) -> Option<Entry> {
+    // An administrator's account can have owners who are no administrators.
+    if entry.details.contains_key(AS_ADMIN) {
+        if !entry.owner.is_empty() || entry.details.contains_key(OWNER_USER) {
+            return None;
+        }
+        // Even a request for the account's own resource can name others, such as the user of a grant.
+        entry.details.retain(|key, _| !is_name(key));
+    }
+    // A refused caller must not learn that the resource exists, or who owns it.
+    if entry.status >= 400 {
+        entry.owner.clear();
+    }
+    Some(entry)
+}
+
+/// Whether a detail holds the name of a resource.
 fn is_name(key: &str) -> bool {
-    matches!(key, "name" | "previous_name" | "owner_project") || key.starts_with("name.")
+    matches!(key, "name" | "previous_name") || key.starts_with("name.")
 }
 
 /// Stores one segment of the spool.
 pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration) -> Result<(), StoreError> {
     let mut batches = BTreeMap::<_, (Id, Id, Vec<u8>)>::new();
-    for (id, mut entry) in decode(lines) {
+    for (id, entry) in decode(lines) {
         let mut add = |account: Option<&str>, entry: &Entry| {
             if account != Some("") {
                 let key = (view(account), id.micros() / MINUTE_MICROS);
@@ -97,15 +114,9 @@ pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration)
         };
         add(None, &entry);
         add(Some(&entry.owner), &entry);
-        // A refused caller must not learn that the resource exists, or who owns it.
-        if entry.status >= 400 {
-            entry.owner.clear();
+        if let Some(entry) = for_callers_account(entry) {
+            add(Some(&entry.account), &entry);
         }
-        // An administrator's project can have owners who are no administrators.
-        if entry.details.contains_key(AS_ADMIN) {
-            entry.details.retain(|key, _| !is_name(key));
-        }
-        add(Some(&entry.account), &entry);
     }
     let policy = match policy(store).await? {
         Some(policy) => policy,

@@ -184,7 +184,6 @@ impl Trail {
         .into();
         if entry.owner == entry.account {
             entry.owner.clear();
-            entry.details.remove(audit::AS_ADMIN);
         }
     }
 }
@@ -234,6 +233,9 @@ fn shorten(entry: &mut Entry, class: Class) {
 pub(crate) fn set_caller(principal: &Principal, name: &str) {
     audit::amend(|entry| {
         (entry.account, entry.user) = (principal.account.clone(), name.into());
+        if principal.reseller_admin {
+            entry.details.insert(audit::AS_ADMIN.into(), "true".into());
+        }
         if let Some(member) = principal.member.as_ref().filter(|_| name == principal.user) {
             entry.user = name.split_once(':').map_or(name, |(_, id)| id).into();
             if let Some(names) = member.names.clone().or_else(|| names::find(name)) {
