@@ -13,7 +13,8 @@ COUNT = """
     addEventListener("submit", (event) => event.target.closest("dialog") && count("forms"), true);
 """
 #: What is cut off, or needs sideways scrolling.
-CLIPPED = """() => [...document.querySelectorAll("html, .scroll, .prose, th, td")]
+# The network topology is a picture with a column for each device, so it scrolls by design.
+CLIPPED = """() => [...document.querySelectorAll("html, .scroll:not(:has(.topology)), .prose, th, td")]
     .filter((it) => it.clientWidth > 0 && it.scrollWidth > it.clientWidth + 1)
     .map((it) => `${it.tagName} needs ${it.scrollWidth} of ${it.clientWidth} px: ${it.textContent.trim().slice(0, 80)}`)
 """
@@ -162,7 +163,8 @@ class Dashboard:
         size = self.page.viewport_size
         for width in (390, 1366):
             self.page.set_viewport_size({"width": width, "height": size["height"]})
-            assert self.page.evaluate(CLIPPED) == [], width
+            clipped = self.page.evaluate(CLIPPED)
+            assert clipped == [], f"{self.page.url} at {width} px: {clipped}"
         self.page.set_viewport_size(size)
 
     def check(self, name):
