@@ -77,6 +77,13 @@ impl Cluster {
         self.map = map(&self.builder.ring().unwrap(), &self.nodes, self.protection);
     }
 
+    /// A map that reaches one node through `link`.
+    pub fn map_with(&self, node: usize, link: Arc<dyn StorageNode>) -> Arc<Map> {
+        let mut by_name: Nodes = (0..self.nodes.len()).map(|it| (name(it), self.replica(it).node)).collect();
+        by_name.insert(name(node), link);
+        map_by_name(&self.builder.ring().unwrap(), &by_name, self.protection)
+    }
+
     /// Replaces a node's disk by an empty one.
     pub fn wipe(&mut self, node: usize) {
         self.nodes[node].shutdown();
@@ -277,6 +284,10 @@ fn map(ring: &Ring, nodes: &[Arc<Node>], protection: Protection) -> Arc<Map> {
         .enumerate()
         .map(|(index, node)| (name(index), node.clone() as Arc<dyn StorageNode>))
         .collect::<HashMap<_, _>>();
+    map_by_name(ring, &by_name, protection)
+}
+
+fn map_by_name(ring: &Ring, by_name: &Nodes, protection: Protection) -> Arc<Map> {
     let placement = Placement {
         key: PlacementKey::new([7; 32]),
         accounts: ring.clone(),
@@ -284,5 +295,5 @@ fn map(ring: &Ring, nodes: &[Arc<Node>], protection: Protection) -> Arc<Map> {
         objects: vec![Policy::new(ring.clone(), protection)],
         default_policy: PolicyIndex(0),
     };
-    Arc::new(Map::new(placement, &by_name).unwrap())
+    Arc::new(Map::new(placement, by_name).unwrap())
 }

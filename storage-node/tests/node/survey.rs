@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use kodiak_storage_api::{Begins, DeviceIndex, DirectoryChange, Protection, StorageNode, Tree};
+use kodiak_storage_api::{Begins, DeviceIndex, DirectoryChange, NodeError, Protection, StorageNode, Tree};
 use kodiak_storage_node::AuditCursor;
 use kodiak_storage_node::repair::survey::{Scope, Survey, survey};
 
@@ -53,6 +55,40 @@ async fn missed_writes_are_known_after_a_restart_and_until_the_repair() {
 
     cluster.pass(&ALL).await;
     assert!(look(&cluster).await.gaps.is_empty());
+}
+
+/// A node whose first reads of hash buckets fail.
+struct Resetting {
+    node: Arc<dyn StorageNode>,
+    failures: AtomicUsize,
+}
+
+macro_rules! reset {
+    ($link:ident, buckets $arguments:tt) => {
+        match $link.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)) {
+            Ok(_) => Err(NodeError::Unavailable("connection reset".into())),
+            Err(_) => $link.node.buckets $arguments.await,
+        }
+    };
+    ($link:ident, $method:ident $arguments:tt) => { $link.node.$method $arguments.await };
+}
+
+kodiak_storage_api::relay!(Resetting, reset, {
+    fn device(&self, name: &str) -> Option<DeviceIndex> {
+        self.node.device(name)
+    }
+});
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_is_unknown_only_if_a_replica_keeps_failing() {
+    let cluster = with_container().await;
+    cluster.put_block(cluster.block(1, 0), b"block", &[0, 1]).await;
+
+    for (failures, is_known) in [(1, true), (usize::MAX, false)] {
+        let link = Resetting { node: cluster.nodes[2].clone(), failures: failures.into() };
+        let found = survey(&cluster.map_with(2, Arc::new(link)), &Scope::default()).await;
+        assert_eq!(Vec::from_iter(found.gaps.iter().map(|gap| gap.holders.is_some())), [is_known]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

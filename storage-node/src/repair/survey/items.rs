@@ -21,16 +21,28 @@ const BLOCK_GRACE_PERIODS: u32 = 3;
 const MAX_ITEMS: usize = 1 << 14;
 /// More incomplete items than this are not all in flight, so they get no grace period.
 const MAX_IN_FLIGHT: usize = 64;
+/// Milliseconds before each retry. After a network partition, the first call on each old connection fails.
+const RETRY_PAUSES: [u64; 3] = [250, 500, 1000];
 
 /// Each set of members that alone holds some acknowledged write. It is empty if every primary has everything.
-pub(super) async fn examine(
-    map: &Map,
-    suspect: &Suspect,
-    permits: &Semaphore,
-) -> Result<BTreeSet<Vec<usize>>, NodeError> {
+type Sets = BTreeSet<Vec<usize>>;
+
+/// Returns `None` if the partition's state is unknown.
+pub(super) async fn examine(map: &Map, suspect: &Suspect, permits: &Semaphore) -> Option<Sets> {
+    let mut pauses = RETRY_PAUSES.into_iter();
+    loop {
+        match examine_once(map, suspect, permits).await {
+            Ok(sets) => return sets,
+            Err(NodeError::Unavailable(_)) => sleep(Duration::from_millis(pauses.next()?)).await,
+            Err(_) => return None,
+        }
+    }
+}
+
+async fn examine_once(map: &Map, suspect: &Suspect, permits: &Semaphore) -> Result<Option<Sets>, NodeError> {
     let buckets = differing_buckets(suspect, permits).await?;
     if buckets.is_empty() {
-        return Ok(BTreeSet::new());
+        return Ok(Some(Sets::new()));
     }
 
     let permit = permits.acquire().await;
@@ -47,7 +59,7 @@ pub(super) async fn examine(
     }
     drop(permit);
     if incomplete.is_empty() || incomplete.len() > MAX_IN_FLIGHT {
-        return unless_disputed(sets, incomplete.iter().map(|(key, held, _)| (key, held)));
+        return Ok(unless_disputed(sets, incomplete.iter().map(|(key, held, _)| (key, held))));
     }
 
     let mut periods = if matches!(suspect.slice.tree, Tree::Blocks(_)) { BLOCK_GRACE_PERIODS } else { 1 };
@@ -63,10 +75,8 @@ pub(super) async fn examine(
             .flatten()
             .collect();
         if remaining.is_empty() || periods == 0 {
-            return unless_disputed(
-                remaining,
-                incomplete.iter().filter_map(|(key, ..)| later.get_key_value(key)),
-            );
+            let items = incomplete.iter().filter_map(|(key, ..)| later.get_key_value(key));
+            return Ok(unless_disputed(remaining, items));
         }
     }
 }
@@ -78,14 +88,9 @@ fn is_disputed(key: &ItemKey, held: &Held) -> bool {
 }
 
 /// Readers can need every replica to resolve a dispute, so no set of holders is enough.
-fn unless_disputed<'a, T>(
-    sets: T,
-    mut items: impl Iterator<Item = (&'a ItemKey, &'a Held)>,
-) -> Result<T, NodeError> {
-    if items.any(|(key, held)| is_disputed(key, held)) {
-        return Err(NodeError::Unavailable("the replicas disagree on a deletion".into()));
-    }
-    Ok(sets)
+fn unless_disputed<'a>(sets: Sets, mut items: impl Iterator<Item = (&'a ItemKey, &'a Held)>) -> Option<Sets> {
+    let is_settled = !items.any(|(key, held)| is_disputed(key, held));
+    is_settled.then_some(sets)
 }
 
 fn quorum(map: &Map, suspect: &Suspect) -> Result<Quorum, NodeError> {

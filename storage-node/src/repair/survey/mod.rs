@@ -86,7 +86,7 @@ pub async fn survey(map: &Map, scope: &Scope) -> Survey {
         let sets = tokio::select! {
             biased;
             () = until_out_of_time(begun, has_gaps) => None,
-            sets = items::examine(map, &suspect, permits) => sets.ok(),
+            sets = items::examine(map, &suspect, permits) => sets,
         };
         (suspect, sets)
     };
