@@ -9,6 +9,7 @@
 //! ([`bad_sectors`]).
 
 pub mod bad_sectors;
+mod torn_blocks;
 
 use std::io;
 use std::ops::ControlFlow;
@@ -17,6 +18,7 @@ use std::path::Path;
 use kodiak_storage_api::{BlockKey, ItemKey, NodeError, checked_json};
 use serde::{Deserialize, Serialize};
 
+use self::torn_blocks::TornBlocks;
 use crate::engine::apply::NewVersion;
 use crate::engine::disk::Disk;
 use crate::engine::fault::{self, StateFile};
@@ -101,6 +103,7 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
         let Some(start) = from.start_in(volume.number) else { continue };
         let (mut failure, mut torn) = (None, Vec::new());
         let mut indexed = 0;
+        let mut blocks = TornBlocks::new(shared, &volume);
         let walked = bad_sectors::walk(shared, &volume, start, true, |header, found| {
             replayed.needles += 1;
             if let Ok(found) = &found
@@ -118,9 +121,9 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
                 return ControlFlow::Continue(());
             }
             match found {
-                Ok(found) => match index_if_durable(shared, &volume, &header, &found, recent) {
-                    Ok(()) => {
-                        indexed += header.location.padded_len();
+                Ok(found) => match index_if_durable(shared, &volume, &mut blocks, &found, recent) {
+                    Ok(is_indexed) => {
+                        indexed += if is_indexed { header.location.padded_len() } else { 0 };
                         ControlFlow::Continue(())
                     }
                     Err(error) => {
@@ -162,7 +165,7 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
 }
 
 fn verify(header: &Header, found: &Found<'_>) -> Result<(), NeedleError> {
-    // The data of a block may have been punched out after its deletion; a read verifies it anyway.
+    // The data of a block may have been punched out after its deletion. See `TornBlocks`.
     if let Some(data) = found.data.filter(|_| header.kind != Kind::Block) {
         found.head.verify(0, data)?;
     }
@@ -205,15 +208,21 @@ fn was_synced(shared: &Shared, volume: &Volume, header: &Header) -> Result<bool,
 
 /// An object whose data is unreadable is indexed, so that reads fail and the auditor quarantines it. That is only
 /// right if its write completed: a torn, unacknowledged version must not replace an acknowledged one.
+///
+/// Returns false for a torn block, whose space is free to be reclaimed.
 fn index_if_durable(
     shared: &Shared,
     volume: &Volume,
-    header: &Header,
+    blocks: &mut TornBlocks<'_>,
     found: &Found<'_>,
     recent: bool,
-) -> Result<(), NodeError> {
+) -> Result<bool, NodeError> {
+    let header = &found.head.header;
+    if blocks.is_torn(found)? {
+        return Ok(false);
+    }
     if found.data.is_some() || header.kind == Kind::Block || was_synced(shared, volume, header)? {
-        return index_needle(shared, header, found, recent);
+        return index_needle(shared, header, found, recent).map(|()| true);
     }
 
     let offset = header.location.offset;
@@ -223,7 +232,7 @@ fn index_if_durable(
         return Err(unreadable(volume.number, &format!("read error in the last write, at offset {offset}")));
     }
     bad_sectors::note(shared, volume.number, offset..offset + header.location.content_len() as u64);
-    Ok(())
+    Ok(true)
 }
 
 /// The error of a replay that cannot read a segment.

@@ -57,6 +57,48 @@ async fn missed_writes_are_known_after_a_restart_and_until_the_repair() {
     assert!(look(&cluster).await.gaps.is_empty());
 }
 
+/// Zeroes some stored bytes, as a power loss does to the pages that it keeps from the disk.
+fn tear(folder: &std::path::Path, bytes: &[u8]) {
+    let (segment, offset) = locate(&folder.join("d1"), bytes);
+    let file = std::fs::OpenOptions::new().write(true).open(segment).unwrap();
+    file.write_all_at(&vec![0; bytes.len()], offset).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_that_a_power_loss_has_torn_is_no_replica() {
+    let mut cluster = with_container().await;
+    let (whole, torn, body) = (cluster.block(1, 0), cluster.block(2, 0), b"bytes of the last block");
+    cluster.put_block(whole, b"an earlier block", &ALL).await;
+    cluster.put_block(torn, body, &ALL).await;
+    cluster.restart(2, |folder| {
+        tear(folder, body);
+        std::fs::remove_dir_all(folder.join("d1/index")).unwrap();
+    });
+    assert_eq!(holders(&look(&cluster).await, BLOCKS), ["n0 n1"]);
+
+    cluster.pass(&ALL).await;
+    // The torn record is still in the log, before its replacement.
+    cluster.restart(2, |folder| std::fs::remove_dir_all(folder.join("d1/index")).unwrap());
+    assert!(look(&cluster).await.gaps.is_empty());
+    let read = cluster.nodes[2].read_block(DeviceIndex(0), torn, 0..body.len() as u32).await.unwrap();
+    assert_eq!(read, body[..]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_block_whose_write_had_completed_is_not_taken_for_torn() {
+    let mut cluster = with_container().await;
+    let (rotten, body) = (cluster.block(1, 0), b"bytes of an earlier block");
+    cluster.put_block(rotten, body, &ALL).await;
+    cluster.put_block(cluster.block(2, 0), b"the last block", &ALL).await;
+    cluster.restart(2, |folder| {
+        tear(folder, body);
+        std::fs::remove_dir_all(folder.join("d1/index")).unwrap();
+    });
+
+    let read = cluster.nodes[2].read_block(DeviceIndex(0), rotten, 0..body.len() as u32).await;
+    assert!(matches!(read, Err(NodeError::Corrupt(_))), "{read:?}");
+}
+
 /// A node whose first reads of hash buckets fail.
 struct Resetting {
     node: Arc<dyn StorageNode>,
