@@ -149,7 +149,7 @@ pub enum DiskError {
     /// The disk has forgotten what it had acknowledged.
     #[error(
         "device {device}: the disk at {path} was rolled back or used on another node: its start history \
-         ({found} starts) does not match this node's ({known}). A disk restored from a backup is missing \
+         (starts: {found}) does not match this node's ({known}). A disk restored from a backup is missing \
          acknowledged writes. Mount the current disk, or an empty one for `kodiak device replace {device}`. To \
          erase and reuse this one, stop the node and run `kodiak device reset {device}`"
     )]
@@ -556,7 +556,7 @@ mod tests {
         machine.disks().open(&machine.slots[..1]).unwrap();
         std::fs::write(&identity, elsewhere).unwrap();
         let text = machine.refused();
-        assert!(text.contains("(1 starts) does not match this node's (1)"), "{text}");
+        assert!(text.contains("(starts: 1) does not match this node's (1)"), "{text}");
     }
 
     #[test]
