@@ -204,6 +204,16 @@ def test_a_declared_bucket_keeps_its_transitions_and_may_have_moved(site, root):
     assert "has been moved" not in apply({"storage_class": "COLD"})
 
 
+def test_a_move_ends_at_once_in_a_store_with_one_policy(new_node):
+    site = Site(new_node().up("--services", "none")).start()
+    site.create()
+    site.put("large", LARGE)
+
+    report = json.loads(site.run("bucket move data --to STANDARD --detach --json"))
+    assert (report["finished"], report["moved_objects"]) == (True, 0)
+    assert "is in Policy-0" in site.run("bucket move data --to STANDARD")
+
+
 def test_only_an_administrator_moves_a_bucket_and_only_where_it_can_go(site):
     site.create()
     request = json.dumps({"bucket": "data", "to": "cold", "account": ACCOUNT})

@@ -133,9 +133,14 @@ impl Store {
         let bucket = self.container_record(account, bucket).await?;
         self.check_move(&bucket, to).await?;
         self.require_record_replicas(&bucket, to)?;
-        self.create_hidden(ACCOUNT, CONTAINER, POLICY).await?;
-
         let begun = self.clock.now();
+        // A store with one policy has nothing to move, and its workers do not look for moves.
+        if self.map().policies().count() == 1 && data_policy(&bucket) == to {
+            let finished = State { rate, is_finished: true, ..State::new(&bucket, to, begun) };
+            return self.describe_move(&bucket, &finished).await;
+        }
+
+        self.create_hidden(ACCOUNT, CONTAINER, POLICY).await?;
         let start = |old: Option<State>| {
             let running = old.filter(|old| old.is_of(&bucket) && !old.is_finished);
             if let Some(same) = running.clone().filter(|running| running.to == to) {
