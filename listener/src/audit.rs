@@ -22,6 +22,8 @@ pub const UNVERIFIED: &str = "unverified";
 pub const AS_ADMIN: &str = "as_admin";
 /// The detail with the ID of the resource's user, if that is not the caller.
 pub const OWNER_USER: &str = "owner_user";
+/// The detail of an administrator's entry whose resource belongs to no project, such as a user or a flavor.
+pub const NO_PROJECT: &str = "no_project";
 /// The status of a request whose client left before the response. It may have taken effect.
 pub const CLIENT_CLOSED: u16 = 499;
 

@@ -108,11 +108,18 @@ pub async fn look_up<T>(lookup: impl Future<Output = Option<T>>) -> Option<T> {
 
 /// The first other project that a policy check names owns the resource.
 pub(crate) fn set_target(target: &Target) {
-    const OWNERS: [&str; 4] = ["project_id", "owner", "target.project.id", "target.limit.project_id"];
+    const OWNERS: [&str; 5] = [
+        "project_id",
+        "owner",
+        "target.project.id",
+        "target.limit.project_id",
+        "target.credential.project_id",
+    ];
     target.iter().filter(|(name, _)| OWNERS.contains(name)).for_each(|(_, project)| set_owner(project));
 }
 
-fn set_owner(project: &str) {
+/// Records the resource's project where no policy check names it. That project's owners see the entry.
+pub fn set_owner(project: &str) {
     audit::amend(|entry| {
         if !project.is_empty() && (entry.owner.is_empty() || entry.owner == entry.account) {
             entry.owner = account(project);
@@ -226,6 +233,11 @@ async fn run(action: String, pattern: &'static str, is_open: bool, request: Requ
     });
     let response =
         if is_open || !has_succeeded { response } else { identify_resource(service, response).await };
+    audit::amend(|entry| {
+        if entry.owner.is_empty() && entry.action != LOGIN && entry.details.contains_key(audit::AS_ADMIN) {
+            entry.details.insert(audit::NO_PROJECT.into(), "true".into());
+        }
+    });
     if let Some(gate) = &gate {
         name_owner(gate, &notes).await;
     }

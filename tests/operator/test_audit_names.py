@@ -235,6 +235,53 @@ def test_a_member_of_the_admin_project_reads_no_name_from_outside_it(node, admin
     assert "admin deleted user private-user" in sentences(node, "private-user")
 
 
+def test_a_member_of_the_admin_project_reads_no_failed_request_or_change_of_a_user(node, admin):
+    owner = new_user(admin, "fay", "covert-project")
+    colleague = new_user(admin, "cora", "admin")
+    [project] = admin.identity("GET", "/projects?name=covert-project").json()["projects"]
+    [user] = admin.identity("GET", "/users?name=fay").json()["users"]
+    volume, image = owner.new_volume("data"), owner.new_image("os")
+    s3 = Api(node.endpoints()["s3"]["url"], {"Authorization": f"Bearer {admin.token}"})
+    patch = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
+    status = json.dumps([{"op": "replace", "path": "/status", "value": "queued"}])
+
+    failed = [
+        s3.send("DELETE", f"/AUTH_{project['id']}__covert-bucket"),
+        admin.volume.send("PUT", f"/volumes/{volume}/metadata/covert-key", json={"meta": 5}),
+        admin.image.send("PATCH", f"/images/{image}", data=status, headers=patch),
+        admin.identity.send("DELETE", "/projects/covert-project"),
+    ]
+    assert not any(response.ok for response in failed)
+    admin.identity("PATCH", f"/users/{user['id']}", json={"user": {"description": "changed"}})
+
+    for secret in ("covert-bucket", "covert-key", "/projects/covert-project", volume, image, user["id"]):
+        assert secret in admin.trail("user=admin")
+        assert secret not in colleague.trail()
+    assert "Login" in colleague.trail("user=admin")
+
+
+def test_a_project_sees_what_an_administrator_does_to_its_keys_transfers_and_namespaces(node, admin):
+    owner = new_user(admin, "kim", "watchful")
+    colleague = new_user(admin, "colin", "admin")
+    [project] = admin.identity("GET", "/projects?name=watchful").json()["projects"]
+    [user] = admin.identity("GET", "/users?name=kim").json()["users"]
+    keys = f"/users/{user['id']}/credentials/OS-EC2"
+    offer = owner.volume.create("/volume-transfers", transfer={"volume_id": owner.new_volume("gift")})
+
+    access = admin.identity("POST", keys, json={"tenant_id": project["id"]}).json()["credential"]["access"]
+    admin.identity("DELETE", f"{keys}/{access}")
+    credential = {"user_id": user["id"], "project_id": project["id"], "type": "cert", "blob": "text"}
+    credential = admin.identity.create("/credentials", credential=credential)["id"]
+    admin.identity("DELETE", f"/credentials/{credential}")
+    admin.volume("POST", f"/volume-transfers/{offer['id']}/accept", json={"accept": {"auth_key": offer["auth_key"]}})
+    admin.image("POST", "/metadefs/namespaces", json={"namespace": "watchful-ns", "owner": project["id"]})
+    admin.image("DELETE", "/metadefs/namespaces/watchful-ns")
+
+    for term, count in ((access, 2), (credential, 2), (offer["id"], 1), ("watchful-ns DELETE", 1)):
+        assert len(json.loads(owner.trail(f"user=admin {term}"))["entries"]) == count, term
+        assert json.loads(colleague.trail(term))["entries"] == [], term
+
+
 def test_a_project_sees_the_rule_that_an_administrator_adds_to_its_group(node, admin):
     owner = new_user(admin, "gwen", "guarded")
     group = owner.network.create("/security-groups", security_group={"name": "wall"})["id"]

@@ -9,7 +9,7 @@ use kodiak_service::body::Body;
 use kodiak_service::db::Select;
 use kodiak_service::frame::BaseUrl;
 use kodiak_service::page::Query;
-use kodiak_service::{Context, Error, Result, Routes};
+use kodiak_service::{Context, Error, Result, Routes, audit};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -73,6 +73,7 @@ async fn create(
     Body(NewKey { tenant_id }): Body<NewKey>,
 ) -> Result<Response> {
     context.permit(&of_user(&user))?;
+    audit::set_owner(&tenant_id);
     let made = identity.create_key(user, tenant_id).await?;
     Ok((StatusCode::CREATED, Json(json!({ "credential": shown(&base, &made)? }))).into_response())
 }
@@ -103,6 +104,7 @@ async fn delete(
     context: Context,
 ) -> Result<StatusCode> {
     let found = found(&identity, &context, &user, &access).await?;
+    audit::set_owner(found.project_id.as_deref().unwrap_or_default());
     identity.delete::<Credential>(&found.id).await?;
     Ok(StatusCode::NO_CONTENT)
 }

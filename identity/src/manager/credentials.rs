@@ -31,7 +31,9 @@ impl Resource for Credential {
     const FILTERS: &'static [Filter] = &[Filter::text("user_id"), Filter::text("type").column("kind")];
 
     fn target(&self) -> Target {
-        vec![("target.credential.user_id", self.user_id.clone())]
+        let mut target = vec![("target.credential.user_id", self.user_id.clone())];
+        target.extend(self.project_id.clone().map(|project| ("target.credential.project_id", project)));
+        target
     }
 
     async fn check(&mut self, before: Option<&Credential>, db: &mut Change) -> Result<()> {

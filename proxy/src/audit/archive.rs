@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_listener::audit::{AS_ADMIN, Entry, OWNER_USER};
+use kodiak_listener::audit::{AS_ADMIN, Entry, NO_PROJECT, OWNER_USER};
 use kodiak_storage_api::{ListQuery, ObjectPath, PolicyIndex};
 use serde::Serialize;
 
@@ -82,7 +82,7 @@ async fn policy(store: &Store) -> Result<Option<PolicyIndex>, StoreError> {
 fn for_callers_account(mut entry: Entry) -> Option<Entry> {
     // An administrator's account can have owners who are no administrators.
     if entry.details.contains_key(AS_ADMIN) {
-        if !entry.owner.is_empty() || entry.details.contains_key(OWNER_USER) {
+        if !is_about_own_account(&entry) {
             return None;
         }
         // Even a request for the account's own resource can name others, such as the user of a grant.
@@ -93,6 +93,12 @@ fn for_callers_account(mut entry: Entry) -> Option<Entry> {
         entry.owner.clear();
     }
     Some(entry)
+}
+
+/// A request can fail before the owner of its resource is known, so only a success shows whose it is.
+fn is_about_own_account(entry: &Entry) -> bool {
+    let is_outside = [OWNER_USER, NO_PROJECT].iter().any(|detail| entry.details.contains_key(*detail));
+    entry.status < 400 && entry.owner.is_empty() && !is_outside
 }
 
 /// Whether a detail holds the name of a resource.

@@ -161,5 +161,7 @@ async fn accept(
 ) -> Result<(StatusCode, Json<Value>)> {
     call.permit()?;
     let transfer = volumes.accept(&call.who()?, &id, &accept.auth_key).await?;
+    // The project that loses the volume must see who took it.
+    kodiak_service::audit::set_owner(&transfer.project_id);
     Ok((StatusCode::ACCEPTED, Json(json!({ "transfer": brief(&call, &transfer) }))))
 }
