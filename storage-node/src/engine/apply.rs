@@ -20,7 +20,7 @@ use crate::engine::index::{
 };
 use crate::engine::journals::Journals;
 use crate::engine::needle::{self, Kind, Location, ObjectMeta};
-use crate::engine::volume::VolumeSet;
+use crate::engine::volume::{Volume, VolumeSet};
 use crate::replica::digests::{block_place, object_place};
 
 /// A container that changes all the time is looked at again this often, seconds.
@@ -392,11 +392,18 @@ impl Applier {
 }
 
 /// The pages that hold nothing but a record's data, if there are any.
-pub fn whole_pages(location: &Location) -> Option<Range<u64>> {
+fn whole_pages(location: &Location) -> Option<Range<u64>> {
     const PAGE: u64 = needle::PAGE as u64;
     let start = location.data_offset().next_multiple_of(PAGE);
     let end = (location.data_offset() + u64::from(location.data_len)) / PAGE * PAGE;
     (end > start).then_some(start..end)
+}
+
+/// The bytes of a block that have been punched out of its segment: all of its whole pages, or none.
+pub fn punched_len(volume: &Volume, location: &Location) -> std::io::Result<u64> {
+    let Some(pages) = whole_pages(location) else { return Ok(0) };
+    let is_hole = volume.file.next_data(pages.start)?.is_none_or(|offset| offset >= pages.end);
+    Ok(if is_hole { pages.end - pages.start } else { 0 })
 }
 
 /// A damaged needle as an answer.

@@ -122,8 +122,8 @@ pub fn replay_index(shared: &Shared, from: Checkpoint) -> Result<Replayed, NodeE
             }
             match found {
                 Ok(found) => match index_if_durable(shared, &volume, &mut blocks, &found, recent) {
-                    Ok(is_indexed) => {
-                        indexed += if is_indexed { header.location.padded_len() } else { 0 };
+                    Ok(()) => {
+                        indexed += header.location.padded_len();
                         ControlFlow::Continue(())
                     }
                     Err(error) => {
@@ -208,21 +208,19 @@ fn was_synced(shared: &Shared, volume: &Volume, header: &Header) -> Result<bool,
 
 /// An object whose data is unreadable is indexed, so that reads fail and the auditor quarantines it. That is only
 /// right if its write completed: a torn, unacknowledged version must not replace an acknowledged one.
-///
-/// Returns false for a torn block, whose space is free to be reclaimed.
 fn index_if_durable(
     shared: &Shared,
     volume: &Volume,
     blocks: &mut TornBlocks<'_>,
     found: &Found<'_>,
     recent: bool,
-) -> Result<bool, NodeError> {
+) -> Result<(), NodeError> {
     let header = &found.head.header;
     if blocks.is_torn(found)? {
-        return Ok(false);
+        return blocks.count_dead(&header.location);
     }
     if found.data.is_some() || header.kind == Kind::Block || was_synced(shared, volume, header)? {
-        return index_needle(shared, header, found, recent).map(|()| true);
+        return index_needle(shared, header, found, recent);
     }
 
     let offset = header.location.offset;
@@ -232,7 +230,7 @@ fn index_if_durable(
         return Err(unreadable(volume.number, &format!("read error in the last write, at offset {offset}")));
     }
     bad_sectors::note(shared, volume.number, offset..offset + header.location.content_len() as u64);
-    Ok(true)
+    Ok(())
 }
 
 /// The error of a replay that cannot read a segment.

@@ -366,16 +366,32 @@ async fn a_torn_write_is_garbage() {
     full.verify().await;
 }
 
+/// A replay cannot tell such a block from a torn one.
+#[tokio::test]
+async fn a_deleted_block_at_the_end_of_a_segment_is_not_counted_as_garbage() {
+    let mut full = Full::new(7, 8 * MIB).await;
+    assert!(full.put(Item::Block(1), 300_000).await && full.put(Item::Block(2), 1 << 20).await);
+    let mut full = full.crash(true);
+    full.rig.node.delete_blocks(DEVICE, vec![block(2)]).await.unwrap();
+    full.stored.remove(&Item::Block(2));
+    full.deleted.insert(Item::Block(2));
+
+    let full = full.crash(false);
+    full.rig.node.measure_space();
+    assert_eq!(full.rig.node.reclaimable_bytes(), 0);
+    full.verify().await;
+}
+
 /// Fills the device, deletes from it, and cuts the power during the compaction, again and again.
 #[tokio::test]
 async fn a_device_that_is_filled_and_emptied_between_power_cuts_matches_its_model() {
     let first: u64 = std::env::var("KODIAK_SEED").map_or(1, |seed| seed.parse().unwrap());
     let seeds = if std::env::var_os("KODIAK_LONG_TESTS").is_some() { 20 } else { 1 };
 
+    let mut cuts = 0;
     for seed in first..first + seeds {
         println!("KODIAK_SEED={seed}");
         let mut full = Full::new(seed, 24 * MIB).await;
-        let mut cuts = 0;
         for round in 0..8 {
             full.fill(&[3000, 20_000, 100_000, 256 << 10, 300_000, 1 << 20]).await;
             let percent = full.random.random_range(5..70);

@@ -11,7 +11,7 @@ use kodiak_storage_api::NodeError;
 use super::pass::{Outcome, Pass};
 use super::policy::Policy;
 use super::{Cut, Scope, damage, evacuate, is_live};
-use crate::engine::apply::{VolumeUse, whole_pages};
+use crate::engine::apply::{VolumeUse, punched_len};
 use crate::engine::group::Move;
 use crate::engine::needle::{Header, Kind};
 use crate::engine::recover::{bad_sectors, unreadable};
@@ -223,12 +223,9 @@ fn count(
     if !header.kind.is_metadata() {
         stretch.dead += location.padded_len();
     }
-    if let Some(pages) = whole_pages(&location).filter(|_| header.kind == Kind::Block) {
-        let next_data =
-            volume.file.next_data(pages.start).map_err(|error| unreadable(volume.number, &error))?;
-        if next_data.is_none_or(|offset| offset >= pages.end) {
-            stretch.usage.punched += pages.end - pages.start;
-        }
+    if header.kind == Kind::Block {
+        stretch.usage.punched +=
+            punched_len(volume, &location).map_err(|error| unreadable(volume.number, &error))?;
     }
     Ok(())
 }

@@ -7,9 +7,10 @@ use std::ops::ControlFlow;
 
 use kodiak_storage_api::NodeError;
 
-use super::bad_sectors;
-use crate::engine::apply::damaged;
-use crate::engine::needle::{BlockMeta, Kind};
+use super::{bad_sectors, unreadable};
+use crate::engine::apply::{damaged, punched_len};
+use crate::engine::index::WriteBatch;
+use crate::engine::needle::{BlockMeta, Kind, Location};
 use crate::engine::scan::Found;
 use crate::engine::volume::Volume;
 use crate::engine::writer::Shared;
@@ -41,6 +42,15 @@ impl<'a> TornBlocks<'a> {
             return Ok(false);
         }
         Ok(location.offset >= self.synced(location.end())?)
+    }
+
+    /// Leaves a torn block to compaction. It may be a deleted block instead, whose space is free already.
+    pub(super) fn count_dead(&self, location: &Location) -> Result<(), NodeError> {
+        let punched =
+            punched_len(self.volume, location).map_err(|error| unreadable(self.volume.number, &error))?;
+        let mut batch = WriteBatch::default();
+        self.shared.applier.kill(&mut batch, location, punched);
+        self.shared.applier.index.write(batch)
     }
 
     fn synced(&mut self, from: u64) -> Result<u64, NodeError> {
