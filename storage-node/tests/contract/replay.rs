@@ -9,6 +9,8 @@ use crate::operation::{DEVICE, scan};
 
 /// Removes the permitted differences. The next comparison shows any other.
 pub async fn allow_differences(real: &dyn StorageNode, simulated: &MemoryNode) {
+    forget_entries_of_deleted_accounts(real, simulated).await;
+
     // A replay may drop the entry of an object that has since been deleted or forgotten.
     let contents = simulated.contents().await;
     for (key, directory, rows) in contents.directories.into_iter().filter(|it| it.1.name.contains('/')) {
@@ -42,5 +44,19 @@ pub async fn allow_differences(real: &dyn StorageNode, simulated: &MemoryNode) {
                 other => panic!("a scanned item cannot be read: {other:?}"),
             }
         }
+    }
+}
+
+/// An account refuses entries from before its deletion. A replay therefore drops those that it had taken earlier.
+async fn forget_entries_of_deleted_accounts(real: &dyn StorageNode, simulated: &MemoryNode) {
+    let directories = simulated.contents().await.directories;
+    let mut items = scan(simulated, Tree::Accounts, Partition::new(0, 0)).await.expect("the scan succeeds");
+    items.retain(|item| {
+        let ItemKey::Row(account, _) = &item.key else { return false };
+        !item.deleted && directories.iter().any(|(key, it, _)| key == account && item.timestamp <= it.deleted)
+    });
+
+    for node in [real, simulated] {
+        node.forget(DEVICE, items.clone()).await.expect("the entries are forgotten");
     }
 }

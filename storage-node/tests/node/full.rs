@@ -407,20 +407,24 @@ async fn a_device_that_is_filled_and_emptied_between_power_cuts_matches_its_mode
                 let compacted = full.compact().await;
                 assert!(compacted.is_ok() || full.disk.has_failed(), "{compacted:?}");
                 assert!(full.disk.lowest() > RESERVE / 4, "only {} bytes were left", full.disk.lowest());
-                cuts += u32::from(full.disk.has_failed());
+                cuts += u64::from(full.disk.has_failed());
                 full = full.crash(round % 3 != 2);
             }
 
+            let before = full.disk.available();
             full.compact().await.unwrap();
             assert_eq!(full.rig.node.compaction_failures(), []);
             full.verify().await;
             full.assert_space_is_bounded();
-            // Freed space can make the threshold rise, but never fall.
+            // The checkpoint after a pass takes a little space. That lowers the threshold, and can make a segment due.
+            if full.disk.available() < before {
+                full.compact().await.unwrap();
+            }
             full.rig.node.measure_space();
             assert_eq!(full.rig.node.reclaimable_bytes(), 0, "compaction has ended, but announces more");
         }
-        assert!(cuts >= 4, "only {cuts} compactions were interrupted");
     }
+    assert!(cuts >= 4 * seeds, "only {cuts} compactions were interrupted");
 }
 
 #[tokio::test]
