@@ -51,8 +51,12 @@ def open_console(url):
 
 
 def test_a_server_boots_from_the_store_and_is_usable(cloud, demo):
-    output, admin = demo(), cloud.admin
-    server = admin.compute.find_server("web", ignore_missing=False)
+    # The README's examples create a volume `data` and a server `web`, before or after the demo.
+    admin = cloud.admin
+    own = admin.block_storage.create_volume(size=1, name="data").id
+    output = demo()
+    assert admin.compute.find_server("web") is None
+    server = admin.compute.find_server("demo", ignore_missing=False)
     fixed = next(entry["addr"] for entry in server.addresses["private"] if entry["version"] == 4)
     assert f"inet {fixed}/" in output
     assert "\nHello from user data\n" in output
@@ -65,7 +69,7 @@ def test_a_server_boots_from_the_store_and_is_usable(cloud, demo):
 
     # The snapshot and the backup must have what the guest wrote.
     snapshot = cloud.folder / "snapshot"
-    admin.image.download_image(admin.image.find_image("web-snapshot"), output=str(snapshot), stream=True)
+    admin.image.download_image(admin.image.find_image("demo-snapshot"), output=str(snapshot), stream=True)
     assert b"Hello from user data\n" in snapshot.read_bytes()
     restored = admin.block_storage.create_volume(size=1, backup_id=next(admin.block_storage.backups()).id).id
     until(lambda: admin.block_storage.get_volume(restored).status == "available", "the restored volume")
@@ -74,6 +78,6 @@ def test_a_server_boots_from_the_store_and_is_usable(cloud, demo):
     assert debugfs.stdout == "Hello from user data\n"
 
     demo("--clean")
-    assert [volume.id for volume in admin.block_storage.volumes()] == [restored]
+    assert {volume.id for volume in admin.block_storage.volumes()} == {own, restored}
     for remaining in (admin.compute.servers(), admin.image.images(), admin.network.ips(), admin.compute.keypairs()):
         assert list(remaining) == []
