@@ -141,7 +141,12 @@ fn distribute(
     }
     let Some(RowsMeta { key, rows }) = rows_of(source, header, found)? else { return Ok(()) };
     let position = Checkpoint::at((header.location.volume, header.location.offset));
-    targets.iter_mut().filter(|target| target.from <= position).for_each(|target| target.add(key, &rows));
+    // Entries that are logged without an object belong to the source's own listing. Another replica must not take
+    // them, because it does not see the records that later removed them.
+    let is_shared = header.kind == Kind::Object;
+    let receives =
+        |target: &Target<'_>| target.from <= position && (is_shared || target.index == source.number);
+    targets.iter_mut().filter(|target| receives(target)).for_each(|target| target.add(key, &rows));
     Ok(())
 }
 
