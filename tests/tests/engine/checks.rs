@@ -72,7 +72,8 @@ impl Run {
             Value::Absent | Value::DeleteMarker => 0,
         };
         let live: u64 = self.model.registers.values().map(copy).sum();
-        (live + live / 50 + 1024 * self.changes) * u64::from(layout.copies) + layout.disks.len() as u64 * MIB
+        let per_copy = live + live / 50 + 1024 * self.changes + self.uncollected;
+        per_copy * u64::from(layout.copies) + layout.disks.len() as u64 * MIB
     }
 
     /// The background jobs bring the space in use down to the bound.

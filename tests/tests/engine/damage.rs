@@ -103,8 +103,6 @@ impl Run {
     pub fn flip_bit(&mut self, target: Target) {
         // An object survives damage only if it has all its replicas, and a full disk may lack some.
         until(|| {
-            // A power cut can leave a torn block, which only the audit finds.
-            self.cluster.coordinator().audit();
             let is_complete = self.cluster.run_jobs() || self.cluster.run_jobs();
             if !is_complete {
                 self.abort_uploads();

@@ -29,6 +29,7 @@ impl Run {
                 Err(error) => {
                     let is_full = before.min(self.cluster.least_available()) < RESERVE + size + 2 * MIB;
                     assert!(self.in_outage || is_full, "the move of {name} failed: {error}");
+                    self.note_failure(name.bucket, size);
                     return false;
                 }
             }

@@ -61,6 +61,8 @@ pub struct Run {
     pub in_outage: bool,
     /// The number of writes and deletes so far.
     pub changes: u64,
+    /// The bytes of interrupted writes and moves whose blocks are never collected.
+    pub uncollected: u64,
     /// The number of moves that have succeeded, by bucket.
     pub moves: BTreeMap<&'static str, usize>,
     /// By the upload's URL.
@@ -78,6 +80,7 @@ impl Run {
             random,
             in_outage: false,
             changes: 0,
+            uncollected: 0,
             moves: BTreeMap::new(),
             completions: HashMap::new(),
         };
@@ -118,7 +121,8 @@ impl Run {
     /// Sends a request that may fail in an outage, or if a disk is too full for it.
     fn attempt(&mut self, method: &str, target: &str, body: Bytes) -> Option<Answer> {
         // The margin covers the index's share of the reserve, and replicas that still write the previous object.
-        let needed = RESERVE + body.len() as u64 + 2 * MIB;
+        let len = body.len() as u64;
+        let needed = RESERVE + len + 2 * MIB;
         let before = self.cluster.least_available();
         let response = self.cluster.coordinator().call(method, target, body);
         self.changes += 1;
@@ -133,7 +137,15 @@ impl Run {
             _ => false,
         };
         assert!(is_excused, "{method} {target}: {} {}", response.status, text(&response));
+        self.note_failure(target.split_once('/').map_or(target, |(bucket, _)| bucket), len);
         None
+    }
+
+    /// With one replica, the collector keeps the blocks that an outage leaves behind in a versioned bucket.
+    pub fn note_failure(&mut self, bucket: &str, len: u64) {
+        if self.in_outage && self.cluster.layout.copies == 1 && is_versioned(bucket) {
+            self.uncollected += len;
+        }
     }
 
     /// Returns whether the write was acknowledged.
