@@ -211,7 +211,8 @@ def test_a_move_ends_at_once_in_a_store_with_one_policy(new_node):
 
     report = json.loads(site.run("bucket move data --to STANDARD --detach --json"))
     assert (report["finished"], report["moved_objects"]) == (True, 0)
-    assert "is in Policy-0" in site.run("bucket move data --to STANDARD")
+    printed = site.run("bucket move data --to STANDARD")
+    assert "is in Policy-0" in printed and "The others move" not in printed
 
 
 def test_only_an_administrator_moves_a_bucket_and_only_where_it_can_go(site):

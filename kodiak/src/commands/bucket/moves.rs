@@ -117,11 +117,13 @@ fn prepare(arguments: &Move, folder: &Path, plan: &MovePlan) -> Result<()> {
 
 fn start(arguments: &Move, client: &Client, bucket: &str, to: &str) -> Result<()> {
     let mut report = client.start(bucket, to, arguments.rate.map(|rate| rate.as_u64()))?;
-    arguments.tell(&format!(
-        "New objects now go to {}. The others move at up to {} a second.",
-        report.to,
-        ByteSize(report.rate)
-    ));
+    if !report.finished {
+        arguments.tell(&format!(
+            "New objects now go to {}. The others move at up to {} a second.",
+            report.to,
+            ByteSize(report.rate)
+        ));
+    }
     if !arguments.detach {
         report = client.follow(report)?;
     }
