@@ -128,6 +128,17 @@ pub fn set_owner(project: &str) {
     });
 }
 
+/// Records the resource that a request overwrites or creates, if its path names only the source.
+/// The destination's project sees the entry instead of the source's.
+pub fn set_destination(kind: &str, id: &str, name: &str, project: &str) {
+    names::note_owner(project);
+    name_related(kind, name);
+    audit::amend(|entry| {
+        entry.owner = account(project);
+        entry.details.insert(format!("id.{kind}"), id.into());
+    });
+}
+
 /// Records that the resource belongs to a user and not to a project, as a key pair does.
 pub fn set_owner_user(id: &str) {
     audit::amend(|entry| {

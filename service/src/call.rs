@@ -115,7 +115,14 @@ impl Caller {
     }
 
     /// Checks the route's rule against the token's project, or against none for other scopes.
+    ///
+    /// The audit entry gets no project from this check, because the resource may belong to none, as a flavor does.
     pub fn permit(&self) -> Result<()> {
+        self.context.check_route(&of(self.project().unwrap_or_default()))
+    }
+
+    /// As [`Caller::permit`], for a request that creates a resource in the token's project.
+    pub fn permit_creation(&self) -> Result<()> {
         self.context.permit(&of(self.project().unwrap_or_default()))
     }
 }

@@ -182,6 +182,11 @@ impl Context {
     /// answers or changes anything; the answer of one that never asked is withheld.
     pub fn permit(&self, target: &Target) -> Result<()> {
         crate::audit::set_target(target);
+        self.check_route(target)
+    }
+
+    /// As [`Context::permit`], but the target's project is not recorded as the resource's.
+    pub(crate) fn check_route(&self, target: &Target) -> Result<()> {
         self.decided.store(true, Ordering::Relaxed);
         match self.policy.judge(self.rule, &self.token.asker, Some(target)) {
             Verdict::Yes => Ok(()),

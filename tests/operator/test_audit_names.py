@@ -282,6 +282,83 @@ def test_a_project_sees_what_an_administrator_does_to_its_keys_transfers_and_nam
         assert json.loads(colleague.trail(term))["entries"] == [], term
 
 
+def test_a_restore_reaches_the_project_whose_volume_it_overwrites(node, admin):
+    source, target = new_user(admin, "sven", "source"), new_user(admin, "tara", "target")
+    volume = target.new_volume("overwritten")
+
+    for caller in (source, admin):
+        backup = {"name": "unseen-backup", "volume_id": caller.new_volume("unseen-volume")}
+        backup = caller.volume.create("/backups", backup=backup)["id"]
+        wait_for(caller.volume, f"/backups/{backup}", "available")
+        admin.volume("POST", f"/backups/{backup}/restore", json={"restore": {"volume_id": volume}})
+        wait_for(target.volume, f"/volumes/{volume}", "available")
+
+        assert backup in target.trail(f"user=admin {volume}")
+        assert sentences(node, backup, "restore") == [
+            f"admin restored backup {backup} to volume overwritten (project target)"
+        ]
+    assert "unseen-" not in target.trail()
+    assert "overwritten" not in source.trail() and volume not in source.trail()
+
+
+def test_a_restore_to_a_new_volume_names_that_volume(node, admin):
+    owner = new_user(admin, "nora", "restoring")
+    backup = owner.volume.create("/backups", backup={"name": "nightly", "volume_id": owner.new_volume("old")})["id"]
+    wait_for(owner.volume, f"/backups/{backup}", "available")
+    restore = owner.volume.create(f"/backups/{backup}/restore", restore={"name": "new"})
+
+    assert sentences(node, "user=nora", restore["volume_id"]) == ["nora restored backup nightly to volume new"]
+
+
+def test_a_member_of_the_admin_project_reads_its_creations_but_no_setting_of_the_cloud(node, admin):
+    colleague = new_user(admin, "cleo", "admin")
+    own = [
+        admin.new_volume("shared"),
+        admin.new_server("shared"),
+        admin.compute.create("/os-server-groups", server_group={"name": "shared", "policy": "affinity"})["id"],
+    ]
+    volume_type = {"name": "reserved", "os-volume-type-access:is_public": False}
+    volume_type = admin.volume.create("/types", volume_type=volume_type)["id"]
+    admin.volume("POST", f"/types/{volume_type}/extra_specs", json={"extra_specs": {"tier": "gold"}})
+    admin.volume.create("/qos-specs", qos_specs={"name": "reserved"})
+    group_type = admin.volume.create("/group_types", group_type={"name": "reserved"})["id"]
+    admin.volume("PUT", "/os-quota-class-sets/default", json={"quota_class_set": {"snapshots": 100}})
+    flavor = admin.compute.create("/flavors", flavor={"name": "reserved", "ram": 64, "vcpus": 1, "disk": 1})["id"]
+    admin.compute("DELETE", f"/flavors/{flavor}")
+
+    for resource in own:
+        assert resource in colleague.trail("user=admin")
+    for setting in (volume_type, "qos-specs", group_type, "os-quota-class-sets", flavor):
+        assert setting in admin.trail("user=admin")
+        assert setting not in colleague.trail()
+
+
+def test_a_project_sees_its_new_limit_and_the_end_of_its_trusts_and_credentials(node, admin):
+    owner = new_user(admin, "lena", "limited")
+    new_user(admin, "leo", "neighbour")
+    projects = {project["name"]: project["id"] for project in admin.identity("GET", "/projects").json()["projects"]}
+    users = {user["name"]: user["id"] for user in admin.identity("GET", "/users").json()["users"]}
+    service = admin.identity("GET", "/services?type=network").json()["services"][0]["id"]
+
+    def set_limits(resource, *names):
+        limit = {"service_id": service, "resource_name": resource}
+        admin.identity.create("/registered_limits", registered_limits=[limit | {"default_limit": 10}])
+        limits = [limit | {"project_id": projects[name], "resource_limit": 2} for name in names]
+        return admin.identity.create("/limits", limits=limits)[0]["id"]
+
+    alone, shared = set_limits("router", "limited"), set_limits("floatingip", "limited", "neighbour")
+    trust = {"trustor_user_id": users["lena"], "trustee_user_id": users["leo"], "impersonation": False}
+    trust |= {"project_id": projects["limited"], "roles": [{"name": "member"}]}
+    trust = owner.identity.create("/OS-TRUST/trusts", trust=trust)["id"]
+    admin.identity("DELETE", f"/OS-TRUST/trusts/{trust}")
+    path = f"/users/{users['lena']}/application_credentials"
+    credential = owner.identity.create(path, application_credential={"name": "robot"})["id"]
+    admin.identity("DELETE", f"{path}/{credential}")
+
+    trail = owner.trail("user=admin")
+    assert [it in trail for it in (alone, trust, credential, shared)] == [True, True, True, False]
+
+
 def test_a_project_sees_the_rule_that_an_administrator_adds_to_its_group(node, admin):
     owner = new_user(admin, "gwen", "guarded")
     group = owner.network.create("/security-groups", security_group={"name": "wall"})["id"]

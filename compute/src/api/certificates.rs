@@ -24,7 +24,7 @@ struct CertificateView {
 }
 
 async fn create(State(compute): State<Compute>, call: Call) -> Result<Response> {
-    call.permit()?;
+    call.permit_creation()?;
     let issued = cert::issue(&compute, call.project()?, call.user()).await?;
     wrap("certificate", CertificateView { data: issued.certificate, private_key: Some(issued.private_key) })
 }

@@ -126,7 +126,7 @@ struct Rules {
 }
 
 async fn create(State(compute): State<Compute>, call: Call, Body(body): Body<Create>) -> Result<Response> {
-    call.permit()?;
+    call.permit_creation()?;
     let NewGroup { name, policies, policy, rules } = body.server_group;
     call.accepts(GROUP_RULES, "policy", &policy)?;
     call.accepts(GROUP_RULES, "rules", &rules)?;

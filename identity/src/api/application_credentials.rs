@@ -26,7 +26,7 @@ pub fn routes() -> Routes<Identity> {
         .get(ALL, "identity:list_application_credentials", list)
         .post(ALL, "identity:create_application_credential", create)
         .get(ONE, "identity:get_application_credential", show)
-        .delete(ONE, "identity:delete_application_credential", delete::<ApplicationCredential>)
+        .delete(ONE, "identity:delete_application_credential", delete_credential)
         .get("/v3/users/{user}/access_rules", "identity:list_access_rules", rules)
         .get(RULE, "identity:get_access_rule", rule)
         .delete(RULE, "identity:delete_access_rule", delete::<AccessRule>)
@@ -95,6 +95,16 @@ async fn rule(
     (context, base): (Context, BaseUrl),
 ) -> Result<Response> {
     reply::one(&base, &owned::<AccessRule>(&identity, &context, (&user, &id)).await?)
+}
+
+async fn delete_credential(
+    State(identity): State<Identity>,
+    Path((user, id)): Path<(String, String)>,
+    context: Context,
+) -> Result<StatusCode> {
+    let credential: ApplicationCredential = owned(&identity, &context, (&user, &id)).await?;
+    kodiak_service::audit::set_owner(&credential.project_id);
+    delete::<ApplicationCredential>(State(identity), Path((user, id)), context).await
 }
 
 async fn delete<R: Resource>(

@@ -90,7 +90,8 @@ async fn delete(
     Path(id): Path<String>,
     context: Context,
 ) -> Result<StatusCode> {
-    found(&identity, &context, &id).await?;
+    let trust = found(&identity, &context, &id).await?;
+    kodiak_service::audit::set_owner(&trust.project_id);
     identity.delete_trust(context.asker(), &id).await?;
     Ok(StatusCode::NO_CONTENT)
 }

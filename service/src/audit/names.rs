@@ -7,8 +7,9 @@
 //! - A record in an attribute such as `volume_id` becomes `id.volume` and `name.volume`.
 //!
 //! The caller's project and the resource's project both read the entry. A request that fails therefore names only
-//! what the caller may read anyway, and an attribute never names a record of a third project. What only an
-//! administrator may read is left out of the copy for the administrator's project: see [`audit::AS_ADMIN`].
+//! what the caller may read anyway, and an entry that reaches another project names no record from outside that project.
+//! What only an administrator may read is left out of the copy for the administrator's project: see
+//! [`audit::AS_ADMIN`].
 
 use std::sync::Arc;
 
@@ -43,6 +44,14 @@ struct Facts {
     created: Vec<Created>,
     /// From the request's body.
     references: Vec<Reference>,
+}
+
+impl Facts {
+    /// Whether a record belonged to another project when it was first loaded. The request may have changed its project.
+    fn is_outside(&self, id: &str, storage_account: &str) -> bool {
+        let first = self.loaded.iter().find(|record| record.id == id);
+        first.is_some_and(|record| record.project.is_some() && !record.belongs_to(storage_account))
+    }
 }
 
 struct Loaded {
@@ -127,6 +136,12 @@ impl Notes {
             }
         }
 
+        if owner != caller {
+            for record in facts.loaded.iter().filter(|record| facts.is_outside(&record.id, &owner)) {
+                remove_name(entry, &record.id);
+            }
+        }
+
         // The body's references come first, so a new value wins over the stored one.
         for Reference { kind, id } in references {
             let found = facts.loaded.iter().find(|record| record.id == *id);
@@ -206,12 +221,27 @@ pub fn name_related(kind: &str, name: &str) {
     audit::amend(|entry| drop(entry.details.insert(format!("name.{kind}"), name.into())));
 }
 
+/// The index of the segment before this ID.
+fn find_collection(segments: &[&str], id: &str) -> Option<usize> {
+    let is_id = |pair: &[&str]| !id.is_empty() && percent_decode_str(pair[1]).decode_utf8_lossy() == id;
+    segments.windows(2).position(is_id).filter(|collection| is_key(segments[*collection]))
+}
+
+/// Removes the name that [`name_in_path`] has added, and keeps the ID.
+fn remove_name(entry: &mut Entry, id: &str) {
+    let segments: Vec<&str> = entry.resource.split('/').collect();
+    let Some(collection) = find_collection(&segments, id) else { return };
+
+    entry.details.remove(&format!("name.{}", segments[collection]));
+    if entry.details.get("id").is_some_and(|subject| subject == id) {
+        entry.details.remove("name");
+    }
+}
+
 /// Returns false if the path does not have this ID.
 fn name_in_path(entry: &mut Entry, id: &str, name: &str) -> bool {
     let segments: Vec<&str> = entry.resource.split('/').collect();
-    let is_id = |pair: &[&str]| !id.is_empty() && percent_decode_str(pair[1]).decode_utf8_lossy() == id;
-    let found = segments.windows(2).position(is_id);
-    let Some(collection) = found.filter(|collection| is_key(segments[*collection])) else { return false };
+    let Some(collection) = find_collection(&segments, id) else { return false };
 
     // The first load has the name from before the change.
     let key = |segment: &str| format!("name.{segment}");

@@ -227,11 +227,18 @@ async fn restore(
         Some(id) => Some(call.find::<Volume>(&volumes, &id).await?),
         None => None,
     };
+    volume.iter().for_each(audit_destination);
     let volume = volumes
         .restore_for(call.requester(), &call.who()?, &backup, volume.as_ref(), text(target.name))
         .await?;
+    audit_destination(&volume);
     let restore = json!({ "backup_id": backup.id, "volume_id": volume.id, "volume_name": volume.name });
     Ok((StatusCode::ACCEPTED, Json(json!({ "restore": restore }))))
+}
+
+fn audit_destination(volume: &Volume) {
+    let name = volume.name.as_deref().unwrap_or_default();
+    kodiak_service::audit::set_destination("volume", &volume.id, name, &volume.project_id);
 }
 
 async fn export(State(volumes): State<Volumes>, Path(id): Path<String>, call: Call) -> Result<Json<Value>> {
@@ -256,7 +263,7 @@ async fn import(
     call: Call,
     Body(Import { record }): Body<Import>,
 ) -> Result<(StatusCode, Json<Value>)> {
-    call.permit()?;
+    call.permit_creation()?;
     if record.backup_service != FORMAT {
         return Err(Error::Unavailable(format!(
             "Cannot import backup records of the backup service {}.",

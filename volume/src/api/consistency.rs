@@ -88,7 +88,7 @@ async fn create(
     call: Call,
     Body(Create { consistencygroup: new }): Body<Create>,
 ) -> Result<(StatusCode, Json<Value>)> {
-    call.permit()?;
+    call.permit_creation()?;
     let types = new.volume_types.split(',').map(str::trim).filter(|kind| !kind.is_empty());
     let types: Vec<String> = types.map(ToOwned::to_owned).collect();
     let (kind, labels) = (volumes.consistent_type().await?, (text(new.name), text(new.description)));
@@ -116,7 +116,7 @@ async fn copy(
     call: Call,
     Body(Copy { copy }): Body<Copy>,
 ) -> Result<(StatusCode, Json<Value>)> {
-    call.permit()?;
+    call.permit_creation()?;
     let (source, snapshot) = match (copy.source_cgid, copy.cgsnapshot_id) {
         (Some(group), None) => (call.see::<Group>(&volumes, &group).await?, None),
         (None, Some(snapshot)) => {

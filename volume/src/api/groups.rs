@@ -119,7 +119,7 @@ async fn create(
     Body(Create { group: new }): Body<Create>,
 ) -> Result<(StatusCode, Json<Value>)> {
     call.since(13)?;
-    call.permit()?;
+    call.permit_creation()?;
     if !call.is_admin() && !group_type(&mut *volumes.db.read().await?, &new.group_type).await?.is_public {
         return Err(Error::not_found("group type", new.group_type));
     }
@@ -144,7 +144,7 @@ async fn copy(
     Body(body): Body<Attributes>,
 ) -> Result<(StatusCode, Json<Value>)> {
     call.since(14)?;
-    call.permit()?;
+    call.permit_creation()?;
     let (name, sent) = action(body)?;
     if name != "create-from-src" {
         return Err(Error::invalid(format!("There is no such action: {name}")));

@@ -39,7 +39,7 @@ fn permit(call: &Call) -> Result<()> {
     if call.path.contains("/manageable_") {
         call.since(8)?;
     }
-    call.permit()
+    call.permit_creation()
 }
 
 #[derive(Deserialize)]

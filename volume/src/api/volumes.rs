@@ -233,7 +233,7 @@ struct NewVolume {
 
 async fn create(State(volumes): State<Volumes>, call: Call, sent: Idempotent<Create>) -> Result<Answer> {
     call.who()?;
-    call.permit()?;
+    call.permit_creation()?;
     let hints = SchedulerHints::of(sent.body.hints, &sent.body.volume.other)?;
     let hints = hints.resolve(&volumes, &call).await?;
     let wanted = Wanted { hints, ..wanted(&volumes, &call, sent.body.volume).await? };

@@ -174,7 +174,7 @@ pub async fn create(
     headers: HeaderMap,
     request: Idempotent<Create>,
 ) -> Result<Response> {
-    call.permit()?;
+    call.permit_creation()?;
     let Create { server: new, hints } = request.body;
     let min_count = new.min_count.map_or(1, |count| count.0);
     let max_count = new.max_count.map_or(min_count, |count| count.0);

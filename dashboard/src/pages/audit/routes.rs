@@ -80,7 +80,7 @@ pub const ROUTES: &[(&str, Verb, &[Slot])] = &[
     ("POST attachments", CREATE_OF, &[Any(t("attachment")), Old("volume")]),
     ("POST volumes/*/move-to-store", MOVE, &[Subject, Word(t("the object store"))]),
     ("POST os-quota-sets/*/schedule-check", READ_PART, &[Subject, Word(t("quotas"))]),
-    ("POST backups/*/restore", RESTORE, SUBJECT),
+    ("POST backups/*/restore", RESTORE_TO, &[Subject, Old("volume")]),
     ("POST backups/import_record", IMPORT, &[NewSubject]),
     (
         "POST manageable_volumes|manageable_snapshots|os-volume-manage|os-snapshot-manage",

@@ -51,6 +51,8 @@ pub const ENABLE: Verb = verb(t("{user} enabled {thing}"), t("{user} tried to en
 pub const DISABLE: Verb = verb(t("{user} disabled {thing}"), t("{user} tried to disable {thing}"));
 pub const ACCEPT: Verb = verb(t("{user} accepted {thing}"), t("{user} tried to accept {thing}"));
 pub const RESTORE: Verb = verb(t("{user} restored {thing}"), t("{user} tried to restore {thing}"));
+pub const RESTORE_TO: Verb =
+    verb(t("{user} restored {thing} to {other}"), t("{user} tried to restore {thing} to {other}"));
 pub const ROLL_BACK: Verb = verb(t("{user} rolled back {thing}"), t("{user} tried to roll back {thing}"));
 pub const RESIZE: Verb = verb(t("{user} resized {thing}"), t("{user} tried to resize {thing}"));
 pub const MIGRATE: Verb = verb(t("{user} migrated {thing}"), t("{user} tried to migrate {thing}"));
