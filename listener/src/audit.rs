@@ -24,6 +24,8 @@ pub const AS_ADMIN: &str = "as_admin";
 pub const OWNER_USER: &str = "owner_user";
 /// The detail of an administrator's entry whose resource belongs to no project, such as a user or a flavor.
 pub const NO_PROJECT: &str = "no_project";
+/// How the keys of the details begin that name each further account whose resources a request has changed.
+pub const OTHER_OWNER: &str = "other_owner.";
 /// The status of a request whose client left before the response. It may have taken effect.
 pub const CLIENT_CLOSED: u16 = 499;
 

@@ -20,7 +20,7 @@ use crate::policy::Target;
 use crate::routes::Route;
 use names::NAME_FIELDS;
 pub(crate) use names::{Notes, note_row};
-pub use names::{name_created, name_related, name_resource};
+pub use names::{identify_related, name_created, name_related, name_resource, note_changed_project};
 
 /// The longest response that is searched for the ID of a new resource.
 const MAX_RESPONSE: usize = 256 << 10;
@@ -133,9 +133,19 @@ pub fn set_owner(project: &str) {
 pub fn set_destination(kind: &str, id: &str, name: &str, project: &str) {
     names::note_owner(project);
     name_related(kind, name);
+    identify_related(kind, id);
+    audit::amend(|entry| entry.owner = account(project));
+}
+
+/// The first other project becomes the entry's owner, and the rest are listed in its details.
+fn set_owners(projects: &[String]) {
+    projects.iter().for_each(|project| set_owner(project));
+    let accounts: Vec<String> = projects.iter().map(|project| account(project)).collect();
     audit::amend(|entry| {
-        entry.owner = account(project);
-        entry.details.insert(format!("id.{kind}"), id.into());
+        let others = accounts.into_iter().filter(|account| *account != entry.owner);
+        for (index, account) in others.enumerate() {
+            entry.details.insert(format!("{}{index}", audit::OTHER_OWNER), account);
+        }
     });
 }
 
@@ -235,6 +245,9 @@ async fn run(action: String, pattern: &'static str, is_open: bool, request: Requ
     let response = next.run(request).await;
     let has_succeeded = response.status().is_success();
     let Some(notes) = Notes::current() else { return response };
+    if has_succeeded {
+        set_owners(&notes.changed_projects());
+    }
     audit::amend(|entry| {
         if has_succeeded {
             entry.resource = path;
@@ -242,8 +255,7 @@ async fn run(action: String, pattern: &'static str, is_open: bool, request: Requ
         }
         notes.write(entry, has_succeeded);
     });
-    let response =
-        if is_open || !has_succeeded { response } else { identify_resource(service, response).await };
+    let response = if is_open || !has_succeeded { response } else { identify_resource(response).await };
     audit::amend(|entry| {
         if entry.owner.is_empty() && entry.action != LOGIN && entry.details.contains_key(audit::AS_ADMIN) {
             entry.details.insert(audit::NO_PROJECT.into(), "true".into());
@@ -268,7 +280,7 @@ async fn name_owner(gate: &Gate, notes: &Notes) {
 }
 
 /// The path of a creation does not name the new resource, but its response does.
-async fn identify_resource(service: &str, response: Response) -> Response {
+async fn identify_resource(response: Response) -> Response {
     if !response.body().size_hint().exact().is_some_and(|size| (1..=MAX_RESPONSE as u64).contains(&size)) {
         return response;
     }
@@ -282,10 +294,6 @@ async fn identify_resource(service: &str, response: Response) -> Response {
     let is_free_form = |name: &str| name.starts_with("meta") || name.ends_with("_specs");
     let resource = envelope(&body).filter(|(name, _)| !is_free_form(name)).map_or(&body, |(_, inner)| inner);
     let all = resource.as_array().map_or(std::slice::from_ref(resource), Vec::as_slice);
-    // A resource such as a security group's rule gets its parent's project, whichever one the request named.
-    if service == "network" {
-        all.iter().filter_map(|resource| resource["project_id"].as_str()).for_each(set_owner);
-    }
     audit::detail("access", &join_values(all, &["access"]));
     audit::amend(|entry| set_subject(entry, join_values(all, &["id"]), join_values(all, &NAME_FIELDS)));
     Response::from_parts(parts, Body::from(bytes))

@@ -335,7 +335,7 @@ def test_a_member_of_the_admin_project_reads_its_creations_but_no_setting_of_the
 
 def test_a_project_sees_its_new_limit_and_the_end_of_its_trusts_and_credentials(node, admin):
     owner = new_user(admin, "lena", "limited")
-    new_user(admin, "leo", "neighbour")
+    neighbour = new_user(admin, "leo", "neighbour")
     projects = {project["name"]: project["id"] for project in admin.identity("GET", "/projects").json()["projects"]}
     users = {user["name"]: user["id"] for user in admin.identity("GET", "/users").json()["users"]}
     service = admin.identity("GET", "/services?type=network").json()["services"][0]["id"]
@@ -356,16 +356,55 @@ def test_a_project_sees_its_new_limit_and_the_end_of_its_trusts_and_credentials(
     admin.identity("DELETE", f"{path}/{credential}")
 
     trail = owner.trail("user=admin")
-    assert [it in trail for it in (alone, trust, credential, shared)] == [True, True, True, False]
+    assert all(it in trail for it in (alone, shared, trust, credential))
+    assert shared in neighbour.trail() and alone not in neighbour.trail()
 
 
 def test_a_project_sees_the_rule_that_an_administrator_adds_to_its_group(node, admin):
     owner = new_user(admin, "gwen", "guarded")
     group = owner.network.create("/security-groups", security_group={"name": "wall"})["id"]
-    rule = {"security_group_id": group, "direction": "ingress"}
+    remote = admin.network.create("/security-groups", security_group={"name": "bastions"})["id"]
+    rule = {"security_group_id": group, "direction": "ingress", "remote_group_id": remote}
     rule = admin.network.create("/security-group-rules", security_group_rule=rule)["id"]
 
     assert rule in owner.trail("user=admin")
+    assert "bastions" not in owner.trail()
+    assert sentences(node, rule) == ["admin added a rule to security group wall (project guarded)"]
+
+
+def test_each_project_of_a_bulk_request_sees_it_without_names(node, admin):
+    owners = {name: new_user(admin, name, name) for name in ("bulk-one", "bulk-two")}
+    projects = {project["name"]: project["id"] for project in admin.identity("GET", "/projects").json()["projects"]}
+
+    for first, second in (("bulk-one", "bulk-two"), ("admin", "bulk-one"), ("bulk-two", "admin")):
+        networks = [{"name": f"masked-{name}", "project_id": projects[name]} for name in (first, second)]
+        created = admin.network.create("/networks", networks=networks)
+
+        assert f"masked-{first} masked-{second}" in admin.trail(created[0]["id"])
+        for name, network in zip((first, second), created, strict=True):
+            if name in owners:
+                assert len(json.loads(owners[name].trail(network["id"]))["entries"]) == 1
+
+    for reader, other in (("bulk-one", "bulk-two"), ("bulk-two", "bulk-one")):
+        trail = owners[reader].trail()
+        assert not any(text in trail for text in ("masked-", other, projects[other]))
+
+
+def test_a_project_sees_a_subnet_or_router_that_an_administrator_adds_to_its_network(node, admin):
+    routing, routed = new_user(admin, "rob", "routing"), new_user(admin, "rae", "routed")
+    router = routing.network.create("/routers", router={"name": "foreign-router"})["id"]
+    network = routed.network.create("/networks", network={"name": "far-network"})["id"]
+    subnet = {"name": "foreign-subnet", "network_id": network, "cidr": "10.8.0.0/24", "ip_version": 4}
+    subnet = admin.network.create("/subnets", subnet=subnet)["id"]
+    port = routed.network.create("/ports", port={"name": "far-port", "network_id": network})["id"]
+
+    for change in ("add", "remove"):
+        admin.network("PUT", f"/routers/{router}/{change}_router_interface", json={"port_id": port})
+
+    assert subnet in routed.trail("user=admin")
+    for owner in (routing, routed):
+        assert len(json.loads(owner.trail(f"user=admin {port}"))["entries"]) == 2
+    assert "foreign-" not in routed.trail() and "far-" not in routing.trail()
 
 
 def test_a_failed_launch_has_the_requested_name(node, admin):

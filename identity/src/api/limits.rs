@@ -59,18 +59,12 @@ async fn create_all<R: Resource>(
         ))),
     });
     let created = identity.create_all(drafts.collect::<Result<_>>()?).await?;
-    audit_project(&created);
+    let targets = created.iter().flat_map(R::target);
+    for (_, project) in targets.filter(|(name, _)| *name == "target.limit.project_id") {
+        kodiak_service::audit::note_changed_project(&project);
+    }
     let created = created.iter().map(|record| reply::shown(&base, record)).collect::<Result<Value>>()?;
     Ok((StatusCode::CREATED, Json(json!({ R::PLURAL: created }))).into_response())
-}
-
-/// A project sees the audit entry only if the request sets no other project's limits.
-fn audit_project<R: Resource>(limits: &[R]) {
-    let Some(target) = limits.first().map(R::target) else { return };
-    let project = target.iter().find(|(name, _)| *name == "target.limit.project_id");
-    if let Some((_, project)) = project.filter(|_| limits.iter().all(|limit| limit.target() == target)) {
-        kodiak_service::audit::set_owner(project);
-    }
 }
 
 /// Administrators and system tokens see all limits. Other tokens see those of their domain or project.

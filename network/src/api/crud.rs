@@ -9,7 +9,7 @@ use kodiak_service::call::{Caller, of};
 use kodiak_service::db::{Connection, Write};
 use kodiak_service::once::{Answer, Idempotent};
 use kodiak_service::page::Query;
-use kodiak_service::{Error, Result};
+use kodiak_service::{Error, Result, audit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -197,7 +197,16 @@ pub async fn create<R: Managed + Viewed>(
     let creation = Creation::<R> { actor, requests, is_bulk };
     let response = once.run(&service.db, creation, |creation, db| Box::pin(create_all(creation, db))).await?;
     service.changed.notify_one();
+    audit_projects::<R>(&response.1);
     Ok(response)
+}
+
+/// Reads the projects from the response, because a security group's rule gets its group's project, and because a
+/// repeated request creates nothing.
+fn audit_projects<R: Resource>(response: &Value) {
+    let bulk = response[R::NAMES.plural].as_array().into_iter().flatten();
+    let created = bulk.chain([&response[R::NAMES.singular]]);
+    created.filter_map(|resource| resource["project_id"].as_str()).for_each(audit::note_changed_project);
 }
 
 /// Each item may be wrapped in the singular key.

@@ -5,7 +5,7 @@ use axum::extract::{Path, State};
 use http::HeaderMap;
 use kodiak_service::body::{Attributes, Body, unwrap};
 use kodiak_service::call::Caller;
-use kodiak_service::{Result, Routes};
+use kodiak_service::{Result, Routes, audit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -13,7 +13,8 @@ use super::crud::{respond, writable};
 use super::without_nul;
 use crate::Networks;
 use crate::manager::{Actor, parse, routers};
-use crate::model::{NetworkId, Port, PortId, Route, Router, RouterId, SubnetId};
+use crate::model::{Network, NetworkId, Port, PortId, Resource, Route, Router, RouterId, SubnetId};
+use crate::store;
 
 pub fn routes() -> Routes<Networks> {
     Routes::new()
@@ -70,7 +71,12 @@ async fn change_interface<const ADD: bool>(
         }
         false => routers::remove_interface(&mut db, &mut router, request).await?,
     };
+    let network: Network = store::get(&mut db, &port.network_id).await?;
     service.commit(db).await?;
+
+    [router.project(), port.project(), network.project()].into_iter().for_each(audit::note_changed_project);
+    audit::identify_related("port", &port.id.to_string());
+    audit::identify_related("network", &network.id.to_string());
     Ok(Json(InterfaceView::new(router, port)))
 }
 

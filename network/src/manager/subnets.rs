@@ -68,6 +68,7 @@ impl Managed for Subnet {
         let network_id = request.network_id.as_ref().ok_or_else(|| invalid("network_id is required"))?;
         let mut network: Network = actor.find(db, network_id).await?;
         actor.require_if(true, "create_subnet:network", network.project())?;
+        kodiak_service::audit::note_changed_project(network.project());
         let (cidr, subnetpool_id) =
             subnet_pools::choose_prefix(db, actor, &meta.project_id, &request).await?;
         check_prefix(db, &network, cidr).await?;

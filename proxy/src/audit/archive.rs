@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use kodiak_listener::audit::{AS_ADMIN, Entry, NO_PROJECT, OWNER_USER};
+use kodiak_listener::audit::{AS_ADMIN, Entry, NO_PROJECT, OTHER_OWNER, OWNER_USER};
 use kodiak_storage_api::{ListQuery, ObjectPath, PolicyIndex};
 use serde::Serialize;
 
@@ -78,6 +78,30 @@ async fn policy(store: &Store) -> Result<Option<PolicyIndex>, StoreError> {
     }
 }
 
+/// Removes the details that name further accounts, which only cloud administrators may read.
+fn take_other_owners(entry: &mut Entry) -> Vec<String> {
+    let others = entry.details.extract_if(.., |key, _| key.starts_with(OTHER_OWNER));
+    others.map(|(_, account)| account).collect()
+}
+
+/// A copy for each account, other than the caller's, whose resources the request has changed.
+fn for_owners(entry: &Entry, other_owners: Vec<String>) -> Vec<Entry> {
+    let mut copy = entry.clone();
+    if other_owners.is_empty() {
+        return vec![copy];
+    }
+
+    // The entry does not say which name belongs to which account.
+    copy.details.retain(|key, _| !is_name(key) && key != "owner_project");
+    let owners = other_owners.into_iter().chain([entry.owner.clone()]);
+    let addressed_to = |owner| {
+        let mut copy = copy.clone();
+        copy.owner = owner;
+        copy
+    };
+    owners.filter(|owner| *owner != entry.account).map(addressed_to).collect()
+}
+
 /// What the owners of the caller's account may read of an entry.
 fn for_callers_account(mut entry: Entry) -> Option<Entry> {
     // An administrator's account can have owners who are no administrators.
@@ -109,7 +133,7 @@ fn is_name(key: &str) -> bool {
 /// Stores one segment of the spool.
 pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration) -> Result<(), StoreError> {
     let mut batches = BTreeMap::<_, (Id, Id, Vec<u8>)>::new();
-    for (id, entry) in decode(lines) {
+    for (id, mut entry) in decode(lines) {
         let mut add = |account: Option<&str>, entry: &Entry| {
             if account != Some("") {
                 let key = (view(account), id.micros() / MINUTE_MICROS);
@@ -119,7 +143,10 @@ pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration)
             }
         };
         add(None, &entry);
-        add(Some(&entry.owner), &entry);
+        let other_owners = take_other_owners(&mut entry);
+        for copy in for_owners(&entry, other_owners) {
+            add(Some(&copy.owner), &copy);
+        }
         if let Some(entry) = for_callers_account(entry) {
             add(Some(&entry.account), &entry);
         }

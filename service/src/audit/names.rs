@@ -40,6 +40,8 @@ struct Facts {
     is_admin: bool,
     /// The ID of the resource's project.
     owner: Option<String>,
+    /// The IDs of the projects that [`note_changed_project`] was given.
+    changed_projects: Vec<String>,
     loaded: Vec<Loaded>,
     created: Vec<Created>,
     /// From the request's body.
@@ -122,6 +124,10 @@ impl Notes {
         facts.owner.clone().filter(|_| facts.is_admin)
     }
 
+    pub(super) fn changed_projects(&self) -> Vec<String> {
+        self.0.lock().changed_projects.clone()
+    }
+
     /// Writes the names to the entry once the handler has finished.
     pub(super) fn write(&self, entry: &mut Entry, has_succeeded: bool) {
         let facts = self.0.lock();
@@ -180,6 +186,16 @@ pub(super) fn note_owner(project: &str) {
     note(|facts| facts.owner = Some(project.into()));
 }
 
+/// Notes a project whose resources the request changes, where these can belong to several projects.
+/// If the request succeeds, each such project sees the entry. If there are several, they see it without names.
+pub fn note_changed_project(project: &str) {
+    note(|facts| {
+        if !project.is_empty() && !facts.changed_projects.iter().any(|known| known == project) {
+            push(&mut facts.changed_projects, project.into());
+        }
+    });
+}
+
 /// Notes a text attribute of the request's body. It is kept only if it can be an ID, and is never recorded itself.
 pub(super) fn note_attribute(attribute: &str, value: &str) {
     if let Some(kind) = referenced_kind(attribute) {
@@ -219,6 +235,11 @@ pub fn name_resource(id: &str, name: &str) {
 /// Names another resource of the same project that the request involves, such as the `volume` of an attachment.
 pub fn name_related(kind: &str, name: &str) {
     audit::amend(|entry| drop(entry.details.insert(format!("name.{kind}"), name.into())));
+}
+
+/// Records the ID of another resource that the request involves, so that a search finds the entry by it.
+pub fn identify_related(kind: &str, id: &str) {
+    audit::amend(|entry| drop(entry.details.insert(format!("id.{kind}"), id.into())));
 }
 
 /// The index of the segment before this ID.
