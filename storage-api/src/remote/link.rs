@@ -215,9 +215,23 @@ impl Link {
         })
     }
 
-    async fn open_messages(&self) -> Result<Messages, String> {
+    async fn open_messages(self: &Arc<Self>) -> Result<Messages, String> {
         let (stream, version) = self.connect(Carries::Messages).await?;
-        Ok(Messages::open(stream, &self.peer, version))
+        let link = Arc::downgrade(self);
+        let on_failure = move || link.upgrade().iter().for_each(|link| link.discard_open_connections());
+        Ok(Messages::open(stream, &self.peer, version, on_failure))
+    }
+
+    /// A network fault that breaks one connection has usually broken the others too, and each of them would fail its
+    /// next call. Calls in progress keep their connections.
+    fn discard_open_connections(&self) {
+        for slot in &self.messages {
+            let mut slot = slot.lock();
+            if matches!(*slot, Slot::Open(_)) {
+                *slot = Slot::Empty;
+            }
+        }
+        self.idle.lock().clear();
     }
 
     /// The connection for messages. It is made by a task of its own: callers that give up early must not

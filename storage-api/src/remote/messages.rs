@@ -48,8 +48,8 @@ struct Call<'a> {
 }
 
 impl Messages {
-    /// Begins to talk over a stream, in a version.
-    pub fn open<S>(stream: S, peer: &str, version: u8) -> Messages
+    /// Begins to talk over a stream, in a version. If the stream fails, `on_failure` runs before its calls return.
+    pub fn open<S>(stream: S, peer: &str, version: u8, on_failure: impl FnOnce() + Send + 'static) -> Messages
     where
         S: AsyncRead + AsyncWrite + Send + 'static,
     {
@@ -62,7 +62,10 @@ impl Messages {
             let ended = run(from, to, packets, asking, &kept).await;
             let why = match ended {
                 Ok(()) => "the peer has closed the connection".to_owned(),
-                Err(error) => explained(&error),
+                Err(error) => {
+                    on_failure();
+                    explained(&error)
+                }
             };
             tracing::debug!(peer, why, "message connection closed");
             kept.end(&why);

@@ -10,4 +10,5 @@ mod machine;
 #[path = "../node/rig.rs"]
 #[allow(dead_code, reason = "shared with the node's own tests")]
 mod rig;
+mod stale_connections;
 mod wiretap;
