@@ -373,7 +373,7 @@ def test_a_project_sees_the_rule_that_an_administrator_adds_to_its_group(node, a
 
 
 def test_each_project_of_a_bulk_request_sees_it_without_names(node, admin):
-    owners = {name: new_user(admin, name, name) for name in ("bulk-one", "bulk-two")}
+    owners = {name: new_user(admin, f"owner-{name}", name) for name in ("bulk-one", "bulk-two", "admin")}
     projects = {project["name"]: project["id"] for project in admin.identity("GET", "/projects").json()["projects"]}
 
     for first, second in (("bulk-one", "bulk-two"), ("admin", "bulk-one"), ("bulk-two", "admin")):
@@ -381,11 +381,11 @@ def test_each_project_of_a_bulk_request_sees_it_without_names(node, admin):
         created = admin.network.create("/networks", networks=networks)
 
         assert f"masked-{first} masked-{second}" in admin.trail(created[0]["id"])
-        for name, network in zip((first, second), created, strict=True):
-            if name in owners:
-                assert len(json.loads(owners[name].trail(network["id"]))["entries"]) == 1
+        for name, owner in owners.items():
+            entries = json.loads(owner.trail(created[0]["id"]))["entries"]
+            assert len(entries) == (name in (first, second)), name
 
-    for reader, other in (("bulk-one", "bulk-two"), ("bulk-two", "bulk-one")):
+    for reader, other in (("bulk-one", "bulk-two"), ("bulk-two", "bulk-one"), ("admin", "bulk-one")):
         trail = owners[reader].trail()
         assert not any(text in trail for text in ("masked-", other, projects[other]))
 
@@ -398,13 +398,16 @@ def test_a_project_sees_a_subnet_or_router_that_an_administrator_adds_to_its_net
     subnet = admin.network.create("/subnets", subnet=subnet)["id"]
     port = routed.network.create("/ports", port={"name": "far-port", "network_id": network})["id"]
 
-    for change in ("add", "remove"):
-        admin.network("PUT", f"/routers/{router}/{change}_router_interface", json={"port_id": port})
+    admin.network("PUT", f"/routers/{router}/add_router_interface", json={"port_id": port})
+    routing.network("PUT", f"/routers/{router}/remove_router_interface", json={"port_id": port})
+    admin.network("DELETE", f"/subnets/{subnet}")
 
-    assert subnet in routed.trail("user=admin")
+    assert len(json.loads(routed.trail(f"user=admin {subnet}"))["entries"]) == 2
     for owner in (routing, routed):
-        assert len(json.loads(owner.trail(f"user=admin {port}"))["entries"]) == 2
-    assert "foreign-" not in routed.trail() and "far-" not in routing.trail()
+        assert len(json.loads(owner.trail(f"router_interface {port}"))["entries"]) == 2
+    [project] = admin.identity("GET", "/projects?name=routed").json()["projects"]
+    assert "foreign-" not in routed.trail()
+    assert "far-" not in routing.trail() and project["id"] not in routing.trail()
 
 
 def test_a_failed_launch_has_the_requested_name(node, admin):

@@ -142,6 +142,9 @@ impl Managed for Subnet {
             port.fixed_ips.retain(|fixed| fixed.subnet_id != self.id);
             store::save(db, &mut port).await?;
         }
+
+        let network: Network = store::get(db, &self.network_id).await?;
+        [self.project(), network.project()].into_iter().for_each(kodiak_service::audit::note_changed_project);
         store::touch::<Network>(db, &self.network_id).await
     }
 }

@@ -84,22 +84,33 @@ fn take_other_owners(entry: &mut Entry) -> Vec<String> {
     others.map(|(_, account)| account).collect()
 }
 
-/// A copy for each account, other than the caller's, whose resources the request has changed.
-fn for_owners(entry: &Entry, other_owners: Vec<String>) -> Vec<Entry> {
-    let mut copy = entry.clone();
+/// Each account's copy of an entry. `other_owners` are those of [`take_other_owners`].
+fn copies(mut entry: Entry, other_owners: Vec<String>) -> Vec<(String, Entry)> {
+    let caller = entry.account.clone();
     if other_owners.is_empty() {
-        return vec![copy];
+        let for_owner = (entry.owner.clone(), entry.clone());
+        return [for_owner]
+            .into_iter()
+            .chain(for_callers_account(entry).map(|copy| (caller, copy)))
+            .collect();
     }
 
     // The entry does not say which name belongs to which account.
-    copy.details.retain(|key, _| !is_name(key) && key != "owner_project");
-    let owners = other_owners.into_iter().chain([entry.owner.clone()]);
-    let addressed_to = |owner| {
-        let mut copy = copy.clone();
-        copy.owner = owner;
-        copy
+    let owner = std::mem::take(&mut entry.owner);
+    let mut unnamed = entry.clone();
+    unnamed.details.retain(|key, _| !is_name(key) && key != "owner_project");
+    let is_admin = entry.details.contains_key(AS_ADMIN);
+
+    let owners = other_owners.into_iter().chain([owner]).filter(|owner| is_admin || *owner != caller);
+    let for_owner = |owner: String| {
+        let mut copy = unnamed.clone();
+        if owner != caller {
+            copy.owner.clone_from(&owner);
+        }
+        (owner, copy)
     };
-    owners.filter(|owner| *owner != entry.account).map(addressed_to).collect()
+    let for_caller = (!is_admin).then(|| (caller.clone(), entry));
+    owners.map(for_owner).chain(for_caller).collect()
 }
 
 /// What the owners of the caller's account may read of an entry.
@@ -144,11 +155,8 @@ pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration)
         };
         add(None, &entry);
         let other_owners = take_other_owners(&mut entry);
-        for copy in for_owners(&entry, other_owners) {
-            add(Some(&copy.owner), &copy);
-        }
-        if let Some(entry) = for_callers_account(entry) {
-            add(Some(&entry.account), &entry);
+        for (account, copy) in copies(entry, other_owners) {
+            add(Some(&account), &copy);
         }
     }
     let policy = match policy(store).await? {
