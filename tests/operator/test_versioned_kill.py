@@ -89,8 +89,10 @@ def test_a_size_that_a_kill_has_inflated_corrects_itself(new_node):
         headers = node.swift()("HEAD", f"/{BUCKET}").headers
         return int(headers["X-Container-Bytes-Used"]) // FIRST > int(headers["X-Container-Object-Count"])
 
+    attempts = itertools.count(1)
+
     def inflated_node():
-        node = new_node().up("--services", "none")
+        node = new_node(f"n{next(attempts)}").up("--services", "none")
         node.s3().create_bucket(Bucket=BUCKET)
         node.s3().put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
         # With a quota, no PUT is queued, so the next start scans nothing.
