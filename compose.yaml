@@ -2,7 +2,7 @@
 # docs/compose.md extends this file with an application, and declares its bucket and key.
 services:
   kodiak:
-    image: kodiak:0.4.0
+    image: kodiak:0.5.0
     build: .
     pull_policy: never
     environment:
