@@ -193,7 +193,7 @@ container: image ## Run the image and the Helm chart's pods with podman (needs r
 kubernetes: ## Install, restart, upgrade and grow the Helm chart on a real Kubernetes (needs root)
 	@tests/kubernetes/preflight
 	@[ -n "$(KODIAK)" ] || $(MAKE) --no-print-directory image
-	@released=$${KODIAK_RELEASED:-$$(scripts/released-binary 0fd5afce)} && \
+	@released=$${KODIAK_RELEASED:-$$(scripts/released-binary 129f0471)} && \
 		KODIAK_RELEASED=$$released tests/kubernetes/run tests/kubernetes $(ARGS)
 
 applications: dev ## Run restic, pgBackRest, a container registry, Terraform's AWS provider, Delta Lake and other applications
@@ -268,6 +268,8 @@ rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built fro
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/fail_back_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py tests/operator/root_key_from_release.py tests/operator/watching_from_release.py tests/operator/classes_from_release.py tests/operator/moves_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/server_disks_from_release.py
+	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
+	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py
 
 arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
 	@binary=$$(scripts/cross-arm64) && KODIAK_ARM64=$$binary KODIAK=$$PWD/tests/clients/emulated \

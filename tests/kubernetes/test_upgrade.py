@@ -1,4 +1,4 @@
-"""From the chart and the binary of 0.3.0, which KODIAK_RELEASED names."""
+"""From the chart and the binary of 0.4.0, which KODIAK_RELEASED names."""
 
 import os
 
@@ -9,7 +9,7 @@ from checked_load import CheckedLoad
 from framework import run
 from release import LAB_VALUES, ROOT
 
-RELEASE = "0fd5afce"
+RELEASE = "129f0471"
 
 
 @pytest.fixture(scope="module")
@@ -24,8 +24,8 @@ def released_chart(tmp_path_factory):
 def test_an_upgrade_keeps_the_quorum_and_every_write(release, released_chart):
     release.deploy("--set=image.tag=released", chart=released_chart, nodes=3, **LAB_VALUES)
     release.settle()
-    assert "0.3.0" in release.cli("version").stdout
-    # That chart has no value for disks or erasure coding.
+    assert "0.4.0" in release.cli("version").stdout
+    # The erasure code needs six devices.
     for pod in range(3):
         lab.kubectl("exec", f"kodiak-{pod}", "--", "sh", "-c", "mkdir /data/d2 && kodiak device add d2 /data/d2")
     release.settle()
@@ -39,6 +39,6 @@ def test_an_upgrade_keeps_the_quorum_and_every_write(release, released_chart):
         release.deploy("--reuse-values")
         release.wait_until_ready()
 
-    assert "0.3.0" not in release.cli("version").stdout
+    assert "0.4.0" not in release.cli("version").stdout
     # An old pod closes its port while it is still in the Service. No pod may answer with an error.
     assert [it for it in replicated + coded if "Connect" not in it] == []
