@@ -9,12 +9,17 @@ from contextlib import closing, contextmanager
 from typing import Any
 
 from dataset import (
+    applied,
     audit,
+    change_log,
     cloud,
+    credential_key,
     history,
     iam,
     identity,
     images,
+    layout,
+    move,
     object_volumes,
     protected,
     s3,
@@ -24,6 +29,7 @@ from dataset import (
     transfers,
     volumes,
 )
+from dataset.layout import FAST_POLICY, FIRST_POLICY, Layout
 from harness import postgres
 from harness.client import Api, Client, signing_clock
 from harness.fixture import FIXTURES, Fixture
@@ -33,22 +39,26 @@ from harness.system import Clock, MissingFacility, enter_private_network, requir
 BACKUPS_ON = "copy_every = 3600"
 BACKUPS_OFF = "copy_every = 0"
 
+SINGLE = Layout(devices_per_node=4, metadata_class="any", raised_policy=FIRST_POLICY, record_replicas=4)
+ERASURE = Layout(devices_per_node=6, metadata_class="ssd", raised_policy=FAST_POLICY, record_replicas=5)
+CLUSTER = Layout(devices_per_node=2, metadata_class="any", raised_policy=FIRST_POLICY, record_replicas=5)
+
 
 def capture_single(fixture: Fixture) -> None:
     with new_deployment("n1") as deployment:
-        start_standalone(deployment)
-        records = populate(deployment)
+        start_standalone(deployment, f"--devices={SINGLE.devices_per_node}", "--replicas=3")
+        records = populate(deployment, SINGLE)
         deployment.close()
         fixture.save(deployment, records)
 
 
 def capture_erasure(fixture: Fixture) -> None:
     with new_deployment("n1") as deployment:
-        start_standalone(deployment, "--devices=6", "--erasure=4+2")
+        start_standalone(deployment, f"--devices={ERASURE.devices_per_node}", "--erasure=4+2")
         node = deployment.first
         node.cli("cluster", "policy", "add", swift.ERASURE_POLICY, "--erasure=2+1")
         swift.populate_erasure_coded(Client(node, credentials(node)))
-        records = populate(deployment)
+        records = populate(deployment, ERASURE)
         deployment.close()
         fixture.save(deployment, {"erasure": "4+2", **records})
 
@@ -60,7 +70,7 @@ def capture_cluster(fixture: Fixture) -> None:
         first.cli("cluster", "policy", "add", swift.ERASURE_POLICY, "--erasure=2+1")
         deployment.wait_until_settled()
         swift.populate_erasure_coded(Client(first, credentials(first)))
-        records = populate(deployment)
+        records = populate(deployment, CLUSTER)
         deployment.close()
         fixture.save(deployment, records, database)
 
@@ -83,6 +93,8 @@ def start_standalone(deployment: Deployment, *options: str) -> None:
     node.stop()
     configure(node)
     configure_compute(node)
+    # Otherwise no volume would be in a file.
+    node.config.write_text(node.config.read_text().replace('placement = "auto"', 'placement = "local"'))
     deployment.start()
 
 
@@ -90,7 +102,7 @@ def form_cluster(deployment: Deployment, database: str) -> None:
     """Every node serves objects, identity, images and volumes. The first also serves networks and compute."""
     for zone, (name, node) in enumerate(deployment.nodes.items(), start=1):
         host = f"127.0.0.{10 + zone}"
-        options = [f"--node={name}", f"--zone={zone}", "--devices=1"]
+        options = [f"--node={name}", f"--zone={zone}", f"--devices={CLUSTER.devices_per_node}"]
         options += [f"--listen={host}:8080", f"--cluster-listen={host}:8081", f"--metrics={host}:8082"]
         if node is deployment.first:
             node.cli("cluster", "init", *options, "--replicas=3", "--part-power=6", f"--database={database}")
@@ -148,11 +160,12 @@ def credentials(node: Node) -> dict[str, str]:
     return {**store_credentials(node), "admin_password": node.endpoints()["identity"]["password"]}
 
 
-def populate(deployment: Deployment) -> dict[str, Any]:
+def populate(deployment: Deployment, rings: Layout) -> dict[str, Any]:
     """Leaves the first node killed."""
-    records = populate_services(deployment)
     first = deployment.first
     is_cluster = len(deployment.nodes) > 1
+    records: dict[str, Any] = {"layout": layout.populate(Client(first, credentials(first)), deployment, rings)}
+    records |= populate_services(deployment)
 
     remote_node = deployment.sites[site.NAME]
     site.create(remote_node)
@@ -161,16 +174,21 @@ def populate(deployment: Deployment) -> dict[str, Any]:
     remote.s3.create_bucket(Bucket=site.CHECKPOINT_BUCKET)
 
     sections = site.remote_config(remote_node) + iam.CONFIG + audit.CONFIG
-    # Up to release 0.3.0, a standalone node has no object backend by default.
-    sections += "" if object_volumes.CONFIG in (first.folder / "kodiak.toml").read_text() else object_volumes.CONFIG
     client = restart_with(deployment, lambda config: config + sections)
+    records["applied"] = applied.populate(client, first)
     records["iam"] = iam.populate(client, first)
+    records["credential_key"] = credential_key.populate(client, first, records["iam"]["callers"])
+    # A cluster's first policy survives more than the bucket's records could on three SSDs.
+    records["move"] = move.populate(client, to=swift.ERASURE_POLICY if is_cluster else FIRST_POLICY)
     records["object_volumes"] = object_volumes.populate(client, first, has_journals=is_cluster)
 
-    client = restart_with(deployment, lambda config: config.replace(BACKUPS_OFF, BACKUPS_ON) + site.CHECKPOINT_CONFIG)
+    sections = site.CHECKPOINT_CONFIG + layout.VOLUME_CONFIG
+    client = restart_with(deployment, lambda config: config.replace(BACKUPS_OFF, BACKUPS_ON) + sections)
+    records["layout"]["volume"] = layout.populate_volume(client, deployment)
     [records["checkpoint"]] = re.findall(r"Checkpoint (\S+)", first.cli("checkpoint", "create"))
     if not is_cluster:
         wait_until("the database has a backup", lambda: "kodiak_state_copied_seconds " in metrics(first))
+        records["change_log"] = change_log.populate(client)
 
     records["transfers"] = transfers.populate(client, first, remote, remote_node)
     transfers.assert_unfinished(client)
@@ -179,14 +197,23 @@ def populate(deployment: Deployment) -> dict[str, Any]:
     # Late, because the release must stop before its lifecycle rule is due.
     records["settings"] = settings.populate(client, grantee(records["identity"]))
 
-    # A clean stop would merge the volume's writes and empty the audit spool.
+    crash(client, first, records)
+    return records
+
+
+def crash(client: Client, first: Node, records: dict[str, Any]) -> None:
+    """Kills the node during a move. A clean stop would merge the volume's writes and empty the audit spool."""
+    move.start(client, first, records["move"]["to"])
     volume_ids = records["object_volumes"]
     volume_ids["attachment"] = object_volumes.write_unmerged(client, volume_ids["journaled"])
+    move.assert_unfinished(client, records["move"]["to"])
     client.s3.create_bucket(Bucket=audit.SPOOLED_BUCKET)
     first.kill()
+
     audit.assert_spooled(first)
-    object_volumes.leave_one_copy(first, has_journals=is_cluster)
-    return records
+    object_volumes.leave_one_copy(first)
+    if "change_log" in records:
+        change_log.assert_only_logged(first, records["change_log"]["volume"])
 
 
 def populate_services(deployment: Deployment) -> dict[str, Any]:

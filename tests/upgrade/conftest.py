@@ -12,7 +12,7 @@ from harness.system import MissingFacility, enter_private_network, require
 from harness.webhook import receive_events
 
 #: The only fixture on which `make compatibility` runs every test that is not marked `long`.
-GATE_FIXTURE = "0fd5afce-single"
+GATE_FIXTURE = "129f0471-single"
 #: On the older `single` fixtures it runs only these files, without the tests marked `once`.
 GATE_FILES = {"test_stored_s3.py", "test_stored_identity.py", "test_stored_images.py"}
 
@@ -162,7 +162,8 @@ class Runner:
         if scenario.grown:
             node = self.deployment.first
             device = f"d{len(node.devices()) + 1}"
-            node.cli("device", "add", device, node.folder / device)
+            options = ["--class=ssd"] if "layout" in scenario.fixture.manifest else []
+            node.cli("device", "add", device, node.folder / device, *options)
             node.cli("cluster", "convert", "--cluster-listen", "127.0.0.1:0")
             self.deployment.start()
             self.deployment.wait_until_settled()

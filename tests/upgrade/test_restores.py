@@ -5,7 +5,19 @@ import tomllib
 from contextlib import closing
 
 import pytest
-from dataset import assert_same_bytes, iam, images, object_volumes, protected, s3, site, volumes
+from dataset import (
+    assert_same_bytes,
+    change_log,
+    iam,
+    images,
+    layout,
+    move,
+    object_volumes,
+    protected,
+    s3,
+    site,
+    volumes,
+)
 from dataset.cloud import METADATA, show
 from harness import block
 from harness.client import Client
@@ -25,6 +37,8 @@ def assert_objects(client, manifest):
         assert_same_bytes(client.s3.get_object(Bucket="encrypted", Key=key)["Body"].read(), protected.body(key))
     analyst = client.s3_as(**manifest["iam"]["callers"]["analyst"])
     assert iam.readable_keys(analyst) == iam.READABLE["analyst"]
+    if "credential_key" in manifest:
+        assert iam.readable_keys(client.s3_as(**manifest["credential_key"]["callers"]["user"])) == iam.KEYS
 
 
 def assert_cloud(client, manifest, attached_volume):
@@ -45,6 +59,8 @@ def assert_cloud(client, manifest, attached_volume):
     block.assert_contains(cinder, ids["journaled"], attached_volume)
     if "scattered" in ids:
         block.assert_contains(cinder, ids["scattered"], object_volumes.SCATTERED)
+    if "layout" in manifest:
+        block.assert_contains(client.cinder("admin"), manifest["layout"]["volume"], [layout.VOLUME_EXTENT])
 
     restored = block.create(cinder, "volume", size=1, backup_id=manifest["volumes"]["incremental_backup"])
     block.assert_contains(cinder, restored, volumes.extents_at("incremental_backup"))
@@ -74,8 +90,13 @@ def test_the_recovery_kits_rebuild_every_node(stopped, scenario, manifest):
     client = Client(stopped.first, manifest["credentials"])
     assert_objects(client, manifest)
 
-    if fixture.is_cluster:
-        # PostgreSQL has survived, and with it the attachment and the journal's position.
+    if "move" in manifest:
+        move.assert_contents(client.s3, manifest["move"]["versions"])
+    if "change_log" in manifest:
+        block.assert_contains(client.cinder("admin"), manifest["change_log"]["volume"], [change_log.EXTENT])
+
+    if fixture.is_cluster or "change_log" in manifest:
+        # PostgreSQL or SQLite's change log has survived, and with it the attachment and the journal's position.
         ids = manifest["object_volumes"]
         block.detach(client.cinder(), ids["journaled"], ids["attachment"])
         assert_cloud(client, manifest, object_volumes.JOURNALED)

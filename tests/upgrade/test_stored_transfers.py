@@ -76,7 +76,8 @@ def test_both_transfers_resume_when_the_remote_site_returns(deployment, runner, 
     assert remote.get_object_tagging(Bucket=REPLICATED, Key="tagged")["TagSet"] == TAGS
     assert client.s3.head_object(Bucket=REPLICATED, Key="new")["ReplicationStatus"] == "COMPLETED"
 
-    assert "is unconfirmed" in status_text(deployment.first)
+    # Release 0.3.0 stored no confirmation with a rule.
+    assert ("is unconfirmed" in status_text(deployment.first)) == stored.get("unconfirmed", True)
     deployment.first.cli("replication", "confirm", REPLICATED)
     assert report(client, REPLICATED)["unconfirmed"] is False
 

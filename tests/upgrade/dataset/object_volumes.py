@@ -9,10 +9,6 @@ from . import KIB, MIB, images
 
 #: The name of the backend and of its volume type.
 STORE = "store"
-CONFIG = f"""
-[volume.backend.{STORE}]
-driver = "object"
-"""
 CHUNK = 256 * KIB
 IMAGE = bytes([0x51]) * MIB
 
@@ -61,14 +57,14 @@ def populate(client: Client, node: Node, has_journals: bool) -> dict[str, str]:
 def write_unmerged(client: Client, volume: str) -> str:
     """Returns the ID of the attachment, which stays. The caller must kill the node before it merges the writes."""
     attachment = block.attach(client.cinder(), volume)
-    # In a cluster, the first flush starts the journal and is itself merged.
+    # The first flush starts the journal and is itself merged.
     block.transfer(attachment, "write", [Extent(MIB, 4 * KIB, 0x60)])
     block.transfer(attachment, "write", UNMERGED_WRITES)
     return str(attachment["id"])
 
 
-def leave_one_copy(node: Node, has_journals: bool) -> None:
-    """Checks that a killed node has not merged the writes. With a journal, deletes the log, as a power loss can."""
+def leave_one_copy(node: Node) -> None:
+    """Checks that a killed node has not merged the writes. Deletes its log, as a power loss can. The journal stays."""
     last_write = UNMERGED_WRITES[-1]
     logs = list(node.folder.rglob("*.unflushed"))
     assert any(bytes([last_write.byte]) * last_write.length in log.read_bytes() for log in logs)
@@ -76,7 +72,6 @@ def leave_one_copy(node: Node, has_journals: bool) -> None:
     position = UNMERGED_WRITES[0].offset // CHUNK
     assert database.count(node, f"manifest_chunks WHERE position IN ({position}, {-1 - position})") == 0
 
-    if has_journals:
-        assert database.count(node, "journal_rings JOIN manifests ON editor LIKE '%' || journal_rings.id || '%'") > 0
-        for log in logs:
-            log.unlink()
+    assert database.count(node, "journal_rings JOIN manifests ON editor LIKE '%' || journal_rings.id || '%'") > 0
+    for log in logs:
+        log.unlink()

@@ -65,7 +65,7 @@ def populate(client: Client, node: Node, remote: Client, remote_node: Node) -> d
         _start_import(client, node, imported)
 
     _change_replicated_bucket(client.s3, replicated)
-    return {"imported": imported, "replicated": replicated}
+    return {"imported": imported, "replicated": replicated, "unconfirmed": report(client, REPLICATED)["unconfirmed"]}
 
 
 def assert_unfinished(client: Client) -> None:

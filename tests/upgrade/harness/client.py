@@ -106,14 +106,19 @@ class Client:
         )
 
     def post_signed(self, path: str, body: Mapping[str, Any]) -> Any:
+        return self._call_signed("POST", path, json.dumps(body).encode())
+
+    def get_signed(self, path: str) -> Any:
+        return self._call_signed("GET", path, b"")
+
+    def _call_signed(self, method: str, path: str, data: bytes) -> Any:
         """Calls one of Kodiak's own JSON routes on the S3 port."""
         s3 = self._endpoints["s3"]
-        data = json.dumps(body).encode()
         keys = botocore.credentials.Credentials(self._credentials["access_key"], self._credentials["key"])
 
-        request = botocore.awsrequest.AWSRequest("POST", s3["url"] + path, data=data)
+        request = botocore.awsrequest.AWSRequest(method, s3["url"] + path, data=data)
         botocore.auth.S3SigV4Auth(keys, "s3", s3["region"]).add_auth(request)
-        return Api(s3["url"], dict(request.headers))("POST", path, data=data).json()
+        return Api(s3["url"], dict(request.headers))(method, path, data=data).json()
 
     @cached_property
     def swift(self) -> Api:

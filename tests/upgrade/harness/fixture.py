@@ -67,10 +67,7 @@ class Fixture:
         for name, node in deployment.nodes.items():
             kit = deployment.root / self.kit(name).name
             node.cli("recovery", "create", str(kit))
-        options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
-        rocksdb_logs = ["--exclude=LOG", "--exclude=LOG.old.*"]
-        folders = [*deployment.nodes, *deployment.hosts, *deployment.sites]
-        files["data.tar.xz"] = run("tar", "-cf-", *options, *rocksdb_logs, "-C", deployment.root, *folders)
+        files["data.tar.xz"] = _archive(deployment)
         for name, content in files.items():
             if bytes(deployment.root) in content:
                 raise RuntimeError(f"{name} would contain the absolute path {deployment.root}")
@@ -114,6 +111,17 @@ class Fixture:
         return lzma.decompress((self.folder / name).read_bytes())
 
 
+def _archive(deployment: Deployment) -> bytes:
+    options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
+    rocksdb_logs = ["--exclude=LOG", "--exclude=LOG.old.*"]
+    folders = [*deployment.nodes, *deployment.hosts, *deployment.sites]
+
+    # A killed node leaves preallocated zeros, which tar would store. In the copy they are holes.
+    with scratch_folder() as copy:
+        run("cp", "--archive", "--sparse=always", *(deployment.root / name for name in folders), copy)
+        return run("tar", "-cf-", *options, *rocksdb_logs, "-C", copy, *folders)
+
+
 def _replace_in_database(deployment: Deployment, url: str | None, old: str, new: str) -> None:
     script = "".join(
         f"UPDATE {table} SET {column} = replace({column}, '{old}', '{new}');" for table, column in PATH_COLUMNS.items()
@@ -123,6 +131,10 @@ def _replace_in_database(deployment: Deployment, url: str | None, old: str, new:
     else:
         with closing(sqlite3.connect(deployment.first.folder / "control.db")) as connection:
             connection.executescript(script)
+            # The change log's table repeats the changed rows.
+            if connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'captured_changes'").fetchall():
+                with connection:
+                    connection.execute("UPDATE captured_changes SET statement = replace(statement, ?, ?)", (old, new))
 
 
 def replace_in_configs(deployment: Deployment, old: str, new: str) -> None:

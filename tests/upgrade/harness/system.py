@@ -9,7 +9,7 @@ import struct
 import subprocess
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -41,6 +41,15 @@ def run(*command: str | Path, stdin: bytes = b"", env: Mapping[str, str] | None 
         output = (result.stdout + result.stderr).decode(errors="replace")
         raise RuntimeError(f"{' '.join(map(str, command))} exited with status {result.returncode}:\n{output}")
     return result.stdout
+
+
+def is_in_folder(data: bytes, folder: Path) -> bool:
+    """Whether any file below `folder` has these bytes. A running node may delete files meanwhile."""
+    for file in folder.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            if data in file.read_bytes():
+                return True
+    return False
 
 
 def wait_until(description: str, condition: Callable[[], bool]) -> None:
