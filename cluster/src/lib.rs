@@ -16,6 +16,7 @@ pub mod disk;
 pub mod file;
 pub mod home;
 mod id;
+mod key_fingerprint;
 pub mod map;
 pub mod membership;
 pub mod message;

@@ -43,7 +43,8 @@ pub struct ClusterMap {
     pub next_clock: u32,
     /// By name.
     pub members: Vec<Member>,
-    /// Members that were removed, the newest last, so that they can be told.
+    /// Members that were removed, the newest last, so that they can be told. One entry can be the
+    /// [placement key's fingerprint](ClusterMap::is_placement_key) instead.
     pub removed: Vec<Removed>,
     /// Ring of the accounts.
     pub accounts: RingFile,

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use kodiak_ring::PlacementKey;
 use kodiak_storage_api::jobs::JobStatus;
 use kodiak_storage_api::{Holding, Said, Timestamp};
 use parking_lot::Mutex;
@@ -13,9 +14,10 @@ use time::OffsetDateTime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::key_fingerprint::fingerprint;
 use crate::message::{CallError, DeviceRoom, Hello, Join, MapBytes, NodeStatus, Welcome};
 use crate::{
-    Accepted, Admission, Authority, BootId, Caller, Change, ClusterMap, Denied, Epoch, Member,
+    Accepted, Admission, Authority, BootId, Caller, Change, ClusterMap, Denied, Epoch, KeyDigest, Member,
     NodeCertificate, Peer, Peers, Refusal, Register, Request, Response, Stored, TokenHash, certificates,
 };
 
@@ -108,6 +110,8 @@ pub struct Membership {
     may_be_rolled_back: OnceLock<abstain::Condition>,
     /// See [`Membership::propose_class`].
     proposed_classes: Mutex<HashMap<String, String>>,
+    /// See [`Membership::confirm_placement_key`].
+    key_fingerprint: OnceLock<KeyDigest>,
     /// Where this process serves the cluster, once it does.
     address: OnceLock<SocketAddr>,
     /// Whether a task fetches a newer map.
@@ -137,6 +141,7 @@ impl Membership {
             on_operation: OnceLock::new(),
             may_be_rolled_back: OnceLock::new(),
             proposed_classes: Mutex::default(),
+            key_fingerprint: OnceLock::new(),
             address: OnceLock::new(),
             fetching: AtomicBool::new(false),
             proposing: tokio::sync::Mutex::default(),
@@ -173,6 +178,17 @@ impl Membership {
     /// Replaces the settings that joining nodes receive.
     pub fn set_settings(&self, settings: String) {
         *self.settings.lock() = settings;
+    }
+
+    /// States that the stored data was written with `key`. If the map has no fingerprint yet, this node adds one to the
+    /// next [`Change::Present`] that it proposes.
+    pub fn confirm_placement_key(&self, key: &PlacementKey) {
+        let _ = self.key_fingerprint.set(fingerprint(key));
+    }
+
+    /// Whether [`Membership::confirm_placement_key`] has been called.
+    pub fn has_confirmed_placement_key(&self) -> bool {
+        self.key_fingerprint.get().is_some()
     }
 
     /// The ID of this process.

@@ -131,7 +131,12 @@ impl Membership {
         if comes_to_nothing && !standings.are_whole() {
             return Err(Refusal::Filling(standings.why()));
         }
-        Ok(next)
+        match (change, self.key_fingerprint.get()) {
+            (Change::Present { .. }, Some(fingerprint)) => {
+                base.successor_with_fingerprint(next, *fingerprint).map_err(map_failed)
+            }
+            _ => Ok(next),
+        }
     }
 
     /// Lets a member with a vote do it.

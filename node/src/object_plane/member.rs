@@ -30,11 +30,12 @@ use crate::clock::Timekeeper;
 use crate::config::data;
 use crate::config::roles::Role;
 use crate::config::settings::{ClusterSettings, Settings};
-use crate::object_plane::assignments;
 use crate::object_plane::last_copy::Departure;
 use crate::object_plane::remote::{self, Remotes};
 use crate::object_plane::shared::Shared;
+use crate::object_plane::verify::key::MemberKey;
 use crate::object_plane::witness::Witness;
+use crate::object_plane::{assignments, placement};
 use crate::recovery::mirror::{self, Mirror};
 
 /// Between two looks at this node's certificate.
@@ -74,6 +75,7 @@ impl Machine {
         let home = Home::new(folder);
         let mut opened = home.open(&cluster.node).context("cannot load this node's cluster state")?;
         let map = opened.stored.register().map().clone();
+        placement::member_key(settings, &map)?;
         for name in cluster.peers.keys().filter(|name| map.member(name).is_none()) {
             tracing::warn!("cluster.peers.{name} has no effect yet: the cluster has no node of that name");
         }
@@ -185,6 +187,12 @@ impl Machine {
         let server = (credentials.server()?, ServerSettings::default());
         let server = Server::new(node.clone(), party, &server.0, Some(view), server.1);
         let present = Change::Present { name: cluster.node, address, devices };
+        let key = MemberKey {
+            file: cluster.placement_key,
+            key,
+            membership: membership.clone(),
+            node: node.clone(),
+        };
         let part = Part { home, membership, node, credentials, own, key, remotes, present, placed };
         Ok(Enlisted { part, server, listener, address, peers })
     }
@@ -287,7 +295,7 @@ struct Part {
     node: Arc<Node>,
     credentials: Arc<Credentials>,
     own: NodeKey,
-    key: PlacementKey,
+    key: MemberKey,
     remotes: Arc<Remotes>,
     present: Change,
     placed: Placed,
@@ -312,11 +320,16 @@ impl Enlisted {
     pub async fn placement(&self) -> Result<(Placement, Nodes)> {
         let part = &self.part;
         let map = part.membership.map();
-        let placement = map.placement(part.key.clone())?;
+        let placement = map.placement(part.key.key.clone())?;
         let adopt = async || assignments::adopt(&part.node, part.membership.name(), &placement);
         part.remotes.gate().adopt(map.epoch.0, adopt).await?;
         part.placed.store(map.epoch.0, Ordering::Release);
         Ok((placement, part.remotes.nodes(map.epoch.0, &map.members)))
+    }
+
+    /// Fails if the stored data was written with another placement key.
+    pub async fn check_key(&self, store: &Store) -> Result<()> {
+        self.part.key.check(store).await.map(drop)
     }
 
     /// Serves the other members and announces this start to them. [`Serving::register`] must follow.
@@ -418,6 +431,7 @@ impl Serving {
         tokio::select! {
             refusal = keeping => refusal,
             never = Box::pin(self.keep_checking_predecessor()) => never,
+            Err(error) = Box::pin(self.part.key.keep_checking(&self.store)) => Refusal::Failed(error.to_string()),
             () = self.follow() => Refusal::Failed("the cluster map watcher stopped".into()),
             () = self.renew() => Refusal::Failed("the certificate renewal task stopped".into()),
         }
@@ -460,7 +474,7 @@ impl Serving {
     async fn use_rings(&self, map: &ClusterMap) -> Result<()> {
         let (epoch, gate) = (map.epoch.0, self.part.remotes.gate());
 
-        let placement = map.placement(self.part.key.clone())?;
+        let placement = map.placement(self.part.key.key.clone())?;
         let nodes = self.part.remotes.nodes(epoch, &map.members);
         let adopt = async || {
             assignments::adopt(&self.part.node, self.part.membership.name(), &placement)?;

@@ -23,5 +23,6 @@ pub mod standalone;
 pub(crate) mod standalone_rings;
 mod template;
 pub(crate) mod users;
+pub mod verify;
 pub mod webhooks;
 pub mod witness;

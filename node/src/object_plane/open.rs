@@ -154,9 +154,10 @@ async fn open(
         let member = machine
             .enlist((node.clone(), jobs.clone()), clock.clone(), key(settings)?, mirror.clone())
             .await?;
-        mirror.save();
         let (placement, nodes) = member.placement().await?;
         let store = Store::new(placement, &nodes, clock)?;
+        Box::pin(member.check_key(&store)).await?;
+        mirror.save();
         store.set_encryption(settings.proxy.encryption.clone(), &key_bytes(settings)?)?;
         return Ok(ObjectPlane { store, node, jobs, member: Some(member), time, mirror, gate, witness });
     }

@@ -3,19 +3,24 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use kodiak_cluster::ClusterMap;
 use kodiak_proxy::store::Placement;
 use kodiak_ring::{PlacementKey, PolicyIndex, Ring};
 use kodiak_storage_api::Policy;
 
 use crate::config::settings::Settings;
-use crate::object_plane::member;
+use crate::object_plane::{member, verify};
+
+/// What to do about a placement key that is missing, damaged or wrong.
+pub(super) const CURE: &str =
+    "Put the original file back, copy it from another node of the cluster, or run `kodiak recovery restore`";
 
 /// Reads the rings and the placement key.
 pub fn placement(settings: &Settings) -> Result<Placement> {
     let cluster = &settings.cluster;
     if let Some(folder) = &cluster.folder {
         let map = member::stored_map(folder, &cluster.node)?;
-        return Ok(map.placement(key(settings)?)?);
+        return Ok(map.placement(member_key(settings, &map)?)?);
     }
     let ring =
         |path: &Path| Ring::load(path).with_context(|| format!("cannot use the ring {}", path.display()));
@@ -46,12 +51,20 @@ pub fn key(settings: &Settings) -> Result<PlacementKey> {
     key_bytes(settings).map(PlacementKey::new)
 }
 
+/// Reads a member's placement key, and fails if the cluster map knows another one.
+pub(crate) fn member_key(settings: &Settings, map: &ClusterMap) -> Result<PlacementKey> {
+    let key = key(settings)?;
+    verify::key::check_against_map(&settings.cluster.placement_key, &key, map)?;
+    Ok(key)
+}
+
 /// All members have the same, and nobody else knows it.
 pub fn key_bytes(settings: &Settings) -> Result<[u8; 32]> {
     let path = &settings.cluster.placement_key;
-    let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text =
+        std::fs::read_to_string(path).with_context(|| format!("cannot read {}. {CURE}", path.display()))?;
     let mut key = [0; 32];
     hex::decode_to_slice(text.trim(), &mut key)
-        .with_context(|| format!("{} must contain exactly 64 hex digits", path.display()))?;
+        .with_context(|| format!("{} must contain exactly 64 hex digits. {CURE}", path.display()))?;
     Ok(key)
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use kodiak_cluster::disk::{DiskError, Disks, Slot};
+use kodiak_cluster::disk::{DiskError, Disks, IDENTITY, Slot};
 use kodiak_cluster::{ClusterId, DiskId, Home};
 use kodiak_proxy::store::Placement;
 use kodiak_ring::Ring;
@@ -16,7 +16,7 @@ use crate::config::data;
 use crate::config::settings::Settings;
 use crate::control_plane::identity::OPENRC;
 use crate::object_plane::last_copy::{Departure, FORCE};
-use crate::object_plane::{assignments, member, open, placement, ring_files};
+use crate::object_plane::{assignments, member, open, placement, ring_files, verify};
 use crate::recovery::mirror;
 
 /// The configured devices, and the list of which disk belongs in each.
@@ -136,6 +136,7 @@ pub fn failed_device(settings: &Settings, slot: &Slot, error: &DiskError) -> Res
 /// # Errors
 /// When the data directory is older than a disk, or the configuration has dropped a device that was not drained.
 pub fn check_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
+    check_key_before_adoption(settings)?;
     let mut devices = Devices::load_for_update(settings)?;
     for name in devices.unconfigured() {
         check_unconfigured(settings, &name)?;
@@ -154,6 +155,28 @@ pub fn check_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
     excluded
         .extend(listed.iter().zip(opened).filter_map(|(slot, disk)| Some(failed(slot, &disk.err()?, &list))));
     Ok(excluded)
+}
+
+/// An identity file ties a disk to the placement key. Disks with data get their first ones only if the key fits that data.
+fn check_key_before_adoption(settings: &Settings) -> Result<()> {
+    let mut slots = data::slots(settings);
+    if device_list(settings)?.1.exists() {
+        return Ok(());
+    }
+    let mut excluded = super::devices::probe::take_hung(&mut slots);
+    if slots.iter().any(|slot| slot.path.join(IDENTITY).exists()) || !slots.iter().any(Slot::has_data) {
+        return Ok(());
+    }
+
+    let placement = placement::placement(settings)?;
+    let empty = slots.iter().filter(|slot| !slot.has_data());
+    excluded.extend(empty.map(|slot| member::failed_device(slot, "it is empty")));
+    let node = open::open_node(settings, Arc::new(Clock::system(open::CLOCK)), &excluded)?;
+
+    let check = verify::key::check_against_devices(&settings.cluster.placement_key, &placement, &node);
+    let checked = crate::operator::runtime().and_then(|runtime| runtime.block_on(check));
+    node.shutdown();
+    checked
 }
 
 fn check_unconfigured(settings: &Settings, name: &str) -> Result<()> {

@@ -354,7 +354,8 @@ impl Devices<'_> {
             Ok((!changed.is_empty(), placement(settings)?, ring_digest(settings)))
         };
         let (has_changed, placement, digest) = current.with(save).await?;
-        current.placement = placement;
+        // The key was checked at the start. Its file may have been damaged since.
+        current.placement = Placement { key: current.placement.key.clone(), ..placement };
         self.apply(current).await?;
         let mut inventory = self.sources.inventory.lock();
         (inventory.rings, inventory.object_rings) = (digest, object_rings(&current.settings));

@@ -14,7 +14,7 @@ use crate::config::data;
 use crate::config::settings::Settings;
 use crate::local::{self, Request, Status};
 use crate::object_plane::devices::probe;
-use crate::object_plane::placement::{key, placement};
+use crate::object_plane::placement::{member_key, placement};
 use crate::object_plane::{assignments, member, open, standalone};
 use crate::operator::{self, Operator};
 
@@ -51,7 +51,7 @@ impl Departure<'_> {
                 *local = self.open_local(settings, clock).ok();
             }
             let _entered = runtime.enter();
-            (map.placement(key(settings)?)?, members(&Home::new(home), settings, map, clock)?)
+            (map.placement(member_key(settings, map)?)?, members(&Home::new(home), settings, map, clock)?)
         } else {
             *local = Some(self.open_local(settings, clock)?);
             (placement(settings)?, Nodes::new())
