@@ -18,7 +18,7 @@ use crate::object_plane::member::{Enlisted, Machine};
 use crate::object_plane::placement::{key, key_bytes, placement};
 use crate::object_plane::readiness::Probe;
 use crate::object_plane::witness::Witness;
-use crate::object_plane::{fenced, standalone, standalone_rings};
+use crate::object_plane::{fenced, standalone, standalone_rings, verify};
 use crate::recovery::mirror::Mirror;
 
 /// Number of the clock of a store that is no member of a cluster.
@@ -163,6 +163,7 @@ async fn open(
     }
     let name = settings.cluster.node.clone();
     let placement = placement(settings)?;
+    Box::pin(verify::policies::check(settings, &placement, &node)).await?;
     gate.adopt(1, async || anyhow::Ok(())).await?;
     let nodes = fenced::nodes(&name, &node, &gate, 1);
     let store = Store::new(placement.clone(), &nodes, clock)?;

@@ -56,6 +56,11 @@ impl NodeState {
             file.split_last_chunk().filter(|(content, stored)| checksum(content, key) == **stored)?;
         postcard::from_bytes(content).ok()
     }
+
+    /// The newest intact copy on these devices.
+    pub fn newest(slots: &[Slot], key: &[u8; 32]) -> Option<NodeState> {
+        slots.iter().filter_map(|slot| NodeState::read(&slot.path, key)).max_by_key(|state| state.written)
+    }
 }
 
 /// Fails if the data directory is from before the replacement of a disk. The disks that match it are then the stale ones.

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use kodiak_cluster::Home;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::object_plane::{member, placement, standalone};
+use kodiak_node::object_plane::{member, placement, standalone, verify};
 use kodiak_node::recovery::mirror;
 use kodiak_proxy::store::Placement;
 use kodiak_storage_node::FailedDevice;
@@ -18,6 +18,11 @@ pub(super) fn check(settings: &Settings, findings: &mut Findings) {
     check_index(settings, findings);
     let Some(placement) = findings.record(placement::placement(settings)) else { return };
     check_rings(settings, &placement, findings);
+    if settings.cluster.folder.is_none() {
+        let differences = verify::policies::differences(settings, &placement, &data::slots(settings));
+        let differences = findings.record(differences).unwrap_or_default();
+        findings.errors.extend(differences);
+    }
     let Some(unavailable) = findings.record(unavailable_disks(settings)) else { return };
     let describe =
         |device: &FailedDevice| format!("device {} is unavailable: {}", device.name, device.reason);

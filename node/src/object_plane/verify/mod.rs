@@ -2,7 +2,9 @@
 //!
 //! `docs/design/mistakes.md` has the argument.
 
+mod blocks;
 pub(crate) mod key;
+pub mod policies;
 
 use std::sync::Arc;
 
