@@ -250,7 +250,8 @@ impl Disks {
     pub fn load(path: &Path, cluster: ClusterId, node: &str) -> Result<Disks, DiskError> {
         let io = |source| DiskError::Io { path: path.to_owned(), source };
         let known = match std::fs::read(path) {
-            Ok(text) => serde_json::from_slice(&text).map_err(|error| io(std::io::Error::other(error)))?,
+            Ok(text) => checked_json::from_slice(&text)
+                .map_err(|error| io(std::io::Error::new(std::io::ErrorKind::InvalidData, error)))?,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => BTreeMap::new(),
             Err(error) => return Err(io(error)),
         };
@@ -450,7 +451,7 @@ impl Disks {
 
 fn save_json(path: &Path, value: &impl Serialize) -> Result<(), DiskError> {
     let text = serde_json::to_vec_pretty(value).map_err(std::io::Error::other);
-    let written = text.and_then(|text| file::replace(path, &text));
+    let written = text.and_then(|text| file::replace(path, &checked_json::with_checksum(text)));
     written.map_err(|source| DiskError::Io { path: path.to_owned(), source })
 }
 

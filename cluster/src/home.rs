@@ -9,6 +9,8 @@
 //!
 //! All are 0600. The register is written last: a folder without it is of no member.
 
+mod repair;
+
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,6 +18,7 @@ use std::sync::Arc;
 use kodiak_ring::RingBuilder;
 use time::OffsetDateTime;
 
+pub use self::repair::RepairError;
 use crate::change::{self, Change};
 use crate::disk::{DiskError, Disks};
 use crate::message::Welcome;
@@ -146,7 +149,11 @@ impl Home {
     /// # Errors
     /// When the notes cannot be read.
     pub fn disks(&self, cluster: ClusterId, node: &str) -> Result<Disks, DiskError> {
-        Disks::load(&self.path.join("devices.json"), cluster, node)
+        Disks::load(&self.disk_list(), cluster, node)
+    }
+
+    fn disk_list(&self) -> PathBuf {
+        self.path.join("devices.json")
     }
 
     fn read(&self, name: &str) -> Result<String, HomeError> {
@@ -269,7 +276,7 @@ impl Home {
     /// When something is missing, damaged or of another node.
     pub fn open(&self, node: &str) -> Result<Opened, HomeError> {
         let authority = self.certificate(Authority::load(&self.read("ca.pem")?, &self.read("ca.key")?))?;
-        let key = self.key()?;
+        let key = self.certificate(NodeKey::load(&self.read("node.key")?))?;
         let mut pem = self.read("node.pem")?;
         let certificate = self.certificate(NodeCertificate::read_pem(&pem))?;
         if certificate.node != node {

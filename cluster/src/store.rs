@@ -34,8 +34,8 @@ pub enum StoreError {
     },
     /// Changed since it was written.
     #[error(
-        "{0} is damaged: checksum mismatch. This node has lost its consensus state: join it again under \
-         another name, then run `kodiak node replace` on another node"
+        "{0} is damaged: checksum mismatch. A start restores it from the node's disks. If they have no copy, join \
+         the node again under another name, then run `kodiak node replace` on another node"
     )]
     Damaged(PathBuf),
     /// A newer program's.
@@ -184,7 +184,7 @@ impl Stored {
     }
 }
 
-fn read(bytes: &[u8], path: &Path) -> Result<Register, StoreError> {
+pub(crate) fn read(bytes: &[u8], path: &Path) -> Result<Register, StoreError> {
     let damaged = || StoreError::Damaged(path.to_owned());
     if bytes.len() < HEADER + CHECKSUM || !bytes.starts_with(MAGIC) {
         return Err(damaged());

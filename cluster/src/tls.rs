@@ -4,6 +4,7 @@
 //! [`crate::Membership`]'s decision. A certificate that has expired or that another authority signed ends the handshake.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -18,7 +19,7 @@ use rustls::{
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 
-use crate::{Fingerprint, certificates};
+use crate::{Fingerprint, NodeCertificate, certificates};
 
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
@@ -75,6 +76,16 @@ impl Credentials {
     pub fn certificate(&self) -> CertificateDer<'static> {
         // It was made with at least one.
         self.current.load().cert.first().cloned().unwrap_or_else(|| self.authority.clone())
+    }
+
+    /// Checks that the authority has signed this node's certificate, as of the time at which that became valid.
+    pub(crate) fn verify_own(&self, own: &NodeCertificate) -> Result<(), TlsError> {
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots(&self.authority)?), provider())
+                .build()?;
+        let begins = Duration::from_secs(own.begins.unix_timestamp().unsigned_abs());
+        verifier.verify_client_cert(&self.certificate(), &[], UnixTime::since_unix_epoch(begins))?;
+        Ok(())
     }
 
     /// For serving members.

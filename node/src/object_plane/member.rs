@@ -36,6 +36,7 @@ use crate::object_plane::shared::Shared;
 use crate::object_plane::verify::key::MemberKey;
 use crate::object_plane::witness::Witness;
 use crate::object_plane::{assignments, placement};
+use crate::recovery::member_files;
 use crate::recovery::mirror::{self, Mirror};
 
 /// Between two looks at this node's certificate.
@@ -73,6 +74,9 @@ impl Machine {
         let cluster = settings.cluster.clone();
         let (Some(folder), Some(listen)) = (&cluster.folder, cluster.listen) else { return Ok(None) };
         let home = Home::new(folder);
+        let mut slots = data::slots(settings);
+        let mut excluded = super::devices::probe::take_hung(&mut slots);
+        member_files::restore(settings, folder, &slots)?;
         let mut opened = home.open(&cluster.node).context("cannot load this node's cluster state")?;
         let map = opened.stored.register().map().clone();
         placement::member_key(settings, &map)?;
@@ -87,8 +91,6 @@ impl Machine {
                 device.name
             );
         }
-        let mut slots = data::slots(settings);
-        let mut excluded = super::devices::probe::take_hung(&mut slots);
         let mut listed = home.disks(map.cluster, &cluster.node)?;
         mirror::check_replacements(settings, &listed, &slots)?;
         let opened_disks = listed.open_matching(&slots).map_err(|error| anyhow!(explain(&error)))?;

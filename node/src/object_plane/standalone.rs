@@ -30,8 +30,13 @@ impl Devices {
     fn load(settings: &Settings) -> Result<Devices> {
         let (store, list) = device_list(settings)?;
         let node = &settings.cluster.node;
-        let disks =
-            if is_writable(&list) { Disks::load(&list, store, node)? } else { Disks::in_memory(store, node) };
+        let disks = if is_writable(&list) {
+            Disks::load(&list, store, node).context(
+                "cannot read the list of disks. If the file is damaged, delete it: the next start lists the disks again",
+            )?
+        } else {
+            Disks::in_memory(store, node)
+        };
         Ok(Devices { slots: data::slots(settings), disks, list })
     }
 

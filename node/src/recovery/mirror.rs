@@ -1,4 +1,4 @@
-//! The file `node-state` on each device. It holds no secrets.
+//! The file `node-state` on each device, or in the folder of a member without devices. It holds no secrets.
 //!
 //! It is a [`NodeState`] in postcard's encoding, followed by the SHA-256 of the format's name, those bytes and the
 //! placement key.
@@ -121,12 +121,21 @@ impl Mirror {
     /// Call it after a change of the files, before the change takes effect. Blocks, and logs failures.
     pub fn save(&self) {
         let _saving = self.saving.lock();
-        match self.collect().and_then(|state| Ok(postcard::to_stdvec(&state)?)) {
-            Ok(content) => {
-                self.node.copy_to_devices(FILE, &[&content[..], &checksum(&content, &self.key)].concat())
-            }
-            Err(error) => tracing::warn!("failed to copy the node's state to its devices: {error:#}"),
+        if let Err(error) = self.collect().and_then(|state| self.write(&state)) {
+            tracing::warn!("failed to copy the node's state to its devices: {error:#}");
         }
+    }
+
+    fn write(&self, state: &NodeState) -> Result<()> {
+        let mut content = postcard::to_stdvec(state)?;
+        content.extend(checksum(&content, &self.key));
+
+        let home = self.settings.lock().cluster.folder.clone();
+        match home.filter(|_| state.devices.is_empty()) {
+            Some(home) => kodiak_cluster::file::replace(&home.join(FILE), &content)?,
+            None => self.node.copy_to_devices(FILE, &content),
+        }
+        Ok(())
     }
 
     fn collect(&self) -> Result<NodeState> {

@@ -346,24 +346,22 @@ async fn what_does_not_belong_to_a_machine_is_refused_with_what_to_do() -> Resul
     ensure!(text.contains("is d2 of node n2") && text.contains("its original path"), "{text}");
     swap(&d1, &d2)?;
 
-    let register = data.join("cluster/register");
-    let whole = fs::read(&register)?;
-    let mut damaged = whole.clone();
-    damaged[whole.len() / 2] ^= 1;
-    fs::write(&register, damaged)?;
-    let text = cluster.refused("n2")?;
-    ensure!(text.contains("checksum mismatch") && text.contains("kodiak node replace"), "{text}");
-    fs::write(&register, whole)?;
-
     let (other, _store) = Cluster::begin()?;
-    let theirs = other.data("n1").join("cluster/node.pem");
-    let (own, kept) = (data.join("cluster/node.pem"), data.join("kept.pem"));
+    let theirs = other.data("n1").join("cluster/node.key");
+    let (own, kept) = (data.join("cluster/node.key"), data.join("kept.key"));
     fs::rename(&own, &kept)?;
     fs::copy(theirs, &own)?;
     let text = cluster.refused("n2")?;
-    ensure!(text.contains("belongs to node n1"), "{text}");
+    ensure!(text.contains("node.key is missing, damaged or another node's"), "{text}");
     fs::rename(&kept, &own)?;
 
+    // The start replaces these two.
+    let register = data.join("cluster/register");
+    let mut damaged = fs::read(&register)?;
+    let middle = damaged.len() / 2;
+    damaged[middle] ^= 1;
+    fs::write(&register, damaged)?;
+    fs::copy(other.data("n1").join("cluster/node.pem"), data.join("cluster/node.pem"))?;
     second.restart()?;
     cluster.wait("n2", |status| settled(status, 3))?;
     let text = cluster.refused("copy")?;
