@@ -3,7 +3,7 @@
 //! The object store never waits for anything here after [`Supervisor::first_attempt`], and a shutdown does not wait for
 //! a database that is down.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::config::endpoints::Endpoints;
+use crate::control_plane::binding::WrongKey;
 use crate::control_plane::dashboard::by_key::KeyDashboard;
 use crate::control_plane::listeners::Listeners;
 use crate::control_plane::services::{Backend, Environment, Services};
@@ -48,6 +49,8 @@ pub struct Supervisor<'a> {
     endpoints: RefCell<Endpoints>,
     compute: OnceCell<kodiak_compute::Compute>,
     volumes: RefCell<Option<kodiak_volume::Volumes>>,
+    /// Whether the last attempt has failed on the master key, which the object store does not need.
+    has_wrong_key: Cell<bool>,
 }
 
 /// An attempt that has opened the database. Dropping it stops its tasks.
@@ -69,6 +72,7 @@ impl<'a> Supervisor<'a> {
             endpoints: endpoints.into(),
             compute: OnceCell::new(),
             volumes: RefCell::default(),
+            has_wrong_key: Cell::default(),
         }
     }
 
@@ -106,9 +110,11 @@ impl<'a> Supervisor<'a> {
     /// Waits until the control plane runs and has exported the attached volumes, or is known to be unavailable.
     ///
     /// # Errors
-    /// When it has failed with a permanent error.
+    /// When it has failed with a permanent error, other than a wrong master key.
     pub async fn first_attempt(&self) -> Result<()> {
-        if let State::Failed(reason) = self.state_where(|state| *state != State::Starting).await {
+        if let State::Failed(reason) = self.state_where(|state| *state != State::Starting).await
+            && !self.has_wrong_key.get()
+        {
             bail!(reason);
         }
         if let Some(volumes) = self.volumes.take()
@@ -260,6 +266,7 @@ impl<'a> Supervisor<'a> {
 
     /// Records a failed attempt, and returns the pause before the next one.
     fn report(&self, error: &anyhow::Error) -> Duration {
+        self.has_wrong_key.set(error.is::<WrongKey>());
         let state = State::after(error);
         let pause = if matches!(state, State::Failed(_)) { FAILURE_PAUSE } else { RETRY_PAUSE };
         self.set(state);

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::cloud::Cloud;
-use super::{Code, Finding, Node, agreement, certificates, moves, overload, unlisted};
+use super::{Code, Finding, Node, agreement, certificates, moves, overload, root_key, unlisted};
 use crate::config::settings::Settings;
 use crate::control_plane::binding;
 use crate::local::{self, Request};
@@ -79,7 +79,10 @@ impl Sources {
             facts.findings.push(Code::NODE_PROBLEM.finding(problem.to_owned()));
         }
 
-        let cloud = self.read_cloud().await.map_err(|error| format!("{error:#}"));
+        let (cloud, wrong_key) =
+            tokio::join!(self.read_cloud(), Box::pin(root_key::finding(&self.losses.store)));
+        facts.findings.extend(wrong_key);
+        let cloud = cloud.map_err(|error| format!("{error:#}"));
         let has_disks = settings.volume.is_some() || settings.compute.is_some();
         facts.cloud = (cloud.is_ok() || has_disks && settings.uses_database()).then_some(cloud);
         if self.membership.is_some() && !settings.uses_database() {

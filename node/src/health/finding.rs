@@ -49,6 +49,7 @@ codes! {
     RECORDS_LOST = "records-lost", Critical;
     NO_QUORUM = "no-quorum", Critical;
     CERTIFICATE_EXPIRED = "certificate-expired", Critical;
+    WRONG_ROOT_KEY = "wrong-root-key", Critical;
     NODE_DOWN = "node-down", Degraded;
     NODE_CUT_OFF = "node-cut-off", Degraded;
     DEVICE_FAILED = "device-failed", Degraded;

@@ -15,6 +15,7 @@ pub(crate) mod moves;
 mod overload;
 mod pools;
 mod replicas;
+mod root_key;
 pub mod stop;
 mod summary;
 mod transfers;

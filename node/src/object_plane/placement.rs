@@ -11,8 +11,8 @@ use kodiak_storage_api::Policy;
 use crate::config::settings::Settings;
 use crate::object_plane::{member, verify};
 
-/// What to do about a placement key that is missing, damaged or wrong.
-pub(super) const CURE: &str =
+/// What to do about a key that is missing, damaged or wrong, and that all members share.
+pub(crate) const CURE: &str =
     "Put the original file back, copy it from another node of the cluster, or run `kodiak recovery restore`";
 
 /// Reads the rings and the placement key.

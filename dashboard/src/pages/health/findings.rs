@@ -13,6 +13,7 @@ const TITLES: &[(&str, Text)] = &[
     ("records-lost", t("Log records are lost")),
     ("no-quorum", t("Partitions have no quorum")),
     ("certificate-expired", t("A certificate has expired")),
+    ("wrong-root-key", t("Encrypted objects cannot be read")),
     ("node-down", t("A node is down")),
     ("node-cut-off", t("A node cannot reach the others")),
     ("device-failed", t("A device has failed")),

@@ -7,6 +7,7 @@ use kodiak_service::values;
 use kodiak_service::vault::Vault;
 
 use crate::config::settings::Settings;
+use crate::object_plane::placement::CURE;
 
 /// What a database says about its owner.
 pub(super) struct Contents {
@@ -55,8 +56,8 @@ async fn matches_key(settings: &Settings, database: &Database) -> Result<bool> {
     let sql = "SELECT id, sealed FROM token_keys LIMIT 1";
     let Some(key) = row(&mut *database.read().await?, sql, values![]).await? else { return Ok(true) };
     let path = &identity.master_key;
-    let vault =
-        Vault::open(path, false).with_context(|| format!("cannot use the master key {}", path.display()))?;
+    let vault = Vault::open(path, false)
+        .with_context(|| format!("cannot use the master key {}. {CURE}", path.display()))?;
     let (id, sealed): (i64, String) = (key.get("id")?, key.get("sealed")?);
     Ok(vault.unseal(&format!("token key {id}"), &sealed).is_ok())
 }

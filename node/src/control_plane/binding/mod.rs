@@ -22,6 +22,7 @@ use self::contents::Contents;
 pub use self::records::NodeRecord;
 use self::records::{Recorded, StoreRecord};
 use self::refusal::Refusal;
+pub(crate) use self::refusal::WrongKey;
 use self::verdict::{Facts, Verdict};
 pub use self::watcher::Watcher;
 use crate::config::settings::Settings;
@@ -42,6 +43,9 @@ pub async fn open(settings: &Settings, store: &Arc<Store>) -> Result<(Database, 
         Verdict::Refuse(refusal) => bail!(refusal.explain(settings)),
         Verdict::Wait => return Err(waiting(&recorded)),
         Verdict::Accept | Verdict::Record | Verdict::Provisional => {}
+    }
+    if let Some(identity) = settings.identity.as_ref().filter(|_| !binding.contents.matches_key) {
+        bail!(WrongKey(identity.master_key.clone()));
     }
     let database = identity::open_database(settings).await?;
     let id = match &binding.contents.id {

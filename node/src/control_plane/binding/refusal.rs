@@ -1,7 +1,11 @@
 //! Tells the operator why a database was refused, and what to do.
 
+use std::fmt;
+use std::path::PathBuf;
+
 use crate::config::settings::Settings;
 use crate::control_plane::migration;
+use crate::object_plane::placement::CURE;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Refusal {
@@ -14,6 +18,18 @@ pub(super) enum Refusal {
     /// The store has none of the database's chunks.
     Chunks,
 }
+
+/// The database is this cloud's, but the master key in this file is not.
+#[derive(Debug)]
+pub(crate) struct WrongKey(pub PathBuf);
+
+impl fmt::Display for WrongKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} does not decrypt this cloud's database. {CURE}", self.0.display())
+    }
+}
+
+impl std::error::Error for WrongKey {}
 
 impl Refusal {
     /// At most five lines, since `kodiak up -d` shows only that much of the log.
