@@ -132,7 +132,7 @@ dashboard-smoke: dev ## Log in to the dashboard and open each section in Chromiu
 ##@ What .ci/run adds
 
 ci: ## Run the checks that CI adds to the gate
-	@scripts/suites lint compatibility operator-smoke
+	@scripts/suites lint compatibility operator-smoke mistakes-smoke
 
 lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check
@@ -146,6 +146,9 @@ compatibility: dev ## Check that released data, commands and routes still work
 operator-smoke: dev ## Test the operator's commands briefly, on loopback
 	@scripts/packages $(OPERATOR_PACKAGES)
 	@scripts/postgres scripts/pytest -n 2 -m "not long" tests/operator
+
+mistakes-smoke: dev ## Check that a wrong placement key and an edited erasure code destroy nothing
+	@tests/mistakes/run tests/mistakes/test_smoke.py
 
 ##@ Parts of `make test-all`
 
@@ -182,6 +185,9 @@ clients: dev ## Run all tests with real clients
 operator: dev ## Test installation, growth, roles and database failures (the package tests need root)
 	@scripts/packages $(OPERATOR_PACKAGES) $(INSTALL_PACKAGES) $(SERVER_PACKAGES)
 	@scripts/postgres scripts/pytest -n 2 --dist loadfile tests/operator
+
+mistakes: dev ## Make each file, setting and database wrong on one node, and check that nothing is lost (ARGS="-k placement")
+	@tests/mistakes/run tests/mistakes $(ARGS)
 
 server-test: server ## Install the package on an emulated Debian server with systemd and KVM (needs root)
 	@scripts/packages $(TEST_PACKAGES) $(CLOUD_PACKAGES) dpkg-dev

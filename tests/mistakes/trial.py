@@ -1,0 +1,197 @@
+"""One case: make a mistake, let weeks pass, undo it, and collect every requirement that Kodiak has not met."""
+
+import contextlib
+import json
+import re
+import time
+from collections import defaultdict
+from dataclasses import dataclass
+
+from clouds import Cloud
+from contents import REQUEST_ERRORS, SIZES, Contents, Reading
+from framework import Node, wait_until
+from mistakes import Mistake
+
+#: When the jobs run. Old blocks are checked again after 30 days, and a deletion can need a further check days later.
+DAYS = (36, 46)
+#: Seconds for a request, a job or a finding while the mistake lasts.
+PATIENCE = 8
+#: Seconds for everything to be readable again.
+RECOVERY = 20
+VERBS = "restore|copy|put|replace|delete|remove|move|correct|fix|set|mount|undo|run"
+#: A message names the cure if it has a command, a page of the manual or an instruction.
+CURE = re.compile(rf"`kodiak |docs/|(?:^|[.:;,] |\bor )(?:{VERBS})\b", re.IGNORECASE | re.MULTILINE)
+
+
+@dataclass
+class Status:
+    is_healthy: bool
+    messages: list[str]
+
+
+class Trial:
+    def __init__(self, cloud: Cloud, contents: Contents, mistake: Mistake) -> None:
+        self.cloud = cloud
+        self.contents = contents
+        self.mistake = mistake
+        #: The first example of each requirement that was not met.
+        self.violations: dict[str, str] = {}
+        #: What a user has noticed of the mistake.
+        self.effects: list[str] = []
+        #: What the operator was told.
+        self.messages: list[str] = []
+        #: The metrics of each node after each run of the jobs.
+        self.metrics: list[dict[str, float]] = []
+
+    def run(self) -> None:
+        cloud = self.cloud
+        self.mistake.make(cloud)
+
+        # Compaction runs only in this first phase: see `Clock.following`.
+        self._start(cloud.clock.shifted())
+        self._observe("at the first start")
+        self._write()
+
+        self._restart_on(DAYS[0])
+        self._run_jobs(DAYS[0])
+
+        self._restart_on(DAYS[1])
+        has_failures = self._observe("weeks later")
+        self._run_jobs(DAYS[1])
+        self._check_messages()
+
+        cloud.stop(cloud.nodes)
+        self.mistake.undo(cloud, has_failures)
+        self._check_recovery()
+        cloud.stop(cloud.nodes)
+
+    def report(self) -> str:
+        lines = [f"{requirement}: {example}" for requirement, example in self.violations.items()]
+        lines += [f"effect: {effect}" for effect in dict.fromkeys(self.effects)]
+        # Lines of the log that differ only in their times and IDs are shown once.
+        kinds = {re.sub(r"[0-9a-f-]*\d[0-9a-f-]*", "", message): message for message in self.messages}
+        lines += [f"message: {message}" for message in list(kinds.values())[:20]]
+        return "\n".join(lines)
+
+    def _readers(self) -> list[Node]:
+        """The victim, and one other node."""
+        return [node for node in self.cloud.serving() if node in (self.cloud.nodes[0], self.cloud.victim)]
+
+    def _start(self, environment: dict[str, str]) -> None:
+        self.cloud.start(self.cloud.nodes, environment)
+        for node in self.cloud.nodes:
+            if node.is_running:
+                continue
+            self.effects.append(f"{node.name} does not start")
+            self.messages.append(last_words(node))
+            if node not in self.mistake.nodes(self.cloud):
+                self.violations.setdefault("another node has exited", last_words(node))
+
+    def _restart_on(self, day: int) -> None:
+        self.cloud.stop(self.cloud.nodes)
+        self.cloud.clock.set(day)
+        self._start(self.cloud.clock.following())
+
+    def _observe(self, when: str) -> bool:
+        """Reads everything and asks for the status. Returns whether anything fails."""
+        has_failures = not self.cloud.victim.is_running
+        for node in self._readers():
+            reading = self._read(node, PATIENCE)
+            where = f"{when}, through {node.name}"
+            if reading.wrong:
+                self.violations.setdefault("wrong response", f"{where}: {summary(reading.wrong)}")
+            if reading.failures:
+                has_failures = True
+                self.effects.append(f"{where}: {summary(reading.failures)}")
+            self._check_status(node, reading, where)
+        return has_failures
+
+    def _read(self, node: Node, seconds: float) -> Reading:
+        """Repeats failed reads, because a node may have just started. A wrong response is final."""
+        result = Reading(unavailable=dict.fromkeys(self.contents.items, ""))
+
+        def has_read_all() -> bool:
+            if node.is_running:
+                reading = self.contents.read(self.cloud.clients(node, PATIENCE), result.unavailable)
+                result.wrong |= reading.wrong
+                result.unavailable = reading.unavailable
+            return not result.unavailable or not node.is_running
+
+        with contextlib.suppress(AssertionError):
+            wait_until("everything is read", has_read_all, seconds, interval=1)
+        return result
+
+    def _check_status(self, node: Node, reading: Reading, where: str) -> None:
+        """The verdict has some time to match the reads. A node that has just started can be degraded."""
+        expected = not reading.failures and self.cloud.victim.is_running
+        status = self._status(node)
+        deadline = time.monotonic() + PATIENCE / 2
+        while status.is_healthy != expected and time.monotonic() < deadline:
+            time.sleep(0.5)
+            status = self._status(node)
+
+        self.messages += status.messages
+        if not status.is_healthy:
+            self.effects.append(f"{where}: status is not healthy")
+        elif reading.failures:
+            self.violations.setdefault("status is healthy", f"{where}: {summary(reading.failures)}")
+
+    def _status(self, node: Node) -> Status:
+        done = node.cli("status", "--json", check=False, **self.cloud.clock.shifted())
+        if done.returncode == 1:
+            return Status(False, [done.stderr.strip()])
+        findings = [it for it in json.loads(done.stdout)["findings"] if it["severity"] != "notice"]
+        return Status(done.returncode == 0, [f"{it['message']} [docs/health.md#{it['code']}]" for it in findings])
+
+    def _write(self) -> None:
+        """A write may be refused. One that is acknowledged must outlast the mistake."""
+        for node in self._readers():
+            for kind, size in SIZES.items():
+                with contextlib.suppress(*REQUEST_ERRORS):
+                    self.contents.put(self.cloud.clients(node, PATIENCE), f"/later/{node.name}-{kind}", size)
+
+    def _run_jobs(self, day: int) -> None:
+        try:
+            self.metrics += self.cloud.run_jobs()
+        except REQUEST_ERRORS as error:
+            self.violations.setdefault("a job did not run", f"on day {day}: {error}")
+
+    def _check_messages(self) -> None:
+        self.messages += [line for line in self.cloud.victim.log_text().splitlines() if re.search("WARN|ERROR", line)]
+        helpful = [text for text in self.messages if re.search(self.mistake.subject(), text) and CURE.search(text)]
+        if self.effects and not helpful:
+            self.violations["no message names the file and the cure"] = self.mistake.subject()
+
+    def _check_recovery(self) -> None:
+        cloud = self.cloud
+        cloud.start(cloud.nodes, cloud.clock.shifted())
+        for node in cloud.nodes:
+            if not node.is_running:
+                self.violations["no start after the undo"] = last_words(node)
+
+        for node in self._readers():
+            if failures := self._read(node, RECOVERY).failures:
+                self.violations.setdefault("lost after the undo", f"through {node.name}: {summary(failures)}")
+
+
+def check(cloud: Cloud, mistake: Mistake) -> Trial:
+    """Runs a case on a fresh copy of the cloud, and fails the test unless every requirement is met."""
+    with cloud.fresh_copy() as contents:
+        trial = Trial(cloud, contents, mistake)
+        trial.run()
+    print(trial.report())
+    assert not trial.violations, "; ".join(trial.violations)
+    return trial
+
+
+def last_words(node: Node) -> str:
+    """The error with which a node has exited."""
+    return re.split(r"^\d{4}-\d\d-\d\dT.*\n", node.log_text(), flags=re.MULTILINE)[-1].strip()
+
+
+def summary(failures: dict[str, str]) -> str:
+    by_reason = defaultdict(list)
+    for name, reason in failures.items():
+        by_reason[re.sub(r"\s+", " ", reason)[:100]].append(name)
+    groups = [f"{', '.join(names[:3])} ({len(names)}): {reason}" for reason, names in by_reason.items()]
+    return "; ".join(groups[:6])
