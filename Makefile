@@ -273,6 +273,7 @@ rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built fro
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/fail_back_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py tests/operator/root_key_from_release.py tests/operator/watching_from_release.py tests/operator/classes_from_release.py tests/operator/moves_from_release.py
+	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/checksums_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/server_disks_from_release.py
 	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py tests/operator/placement_key_from_release.py

@@ -1,6 +1,7 @@
 //! Names and where they are placed.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use kodiak_ring::{KeyHash, Place, PolicyIndex};
@@ -138,6 +139,23 @@ pub struct DataId(pub [u8; 16]);
 impl DataId {
     /// The end of the ID of an urgent upload. Other IDs end like this too rarely to matter.
     const URGENT: [u8; 4] = *b"URGT";
+
+    /// Where an ID says that its fragments were written with [`crate::BlockChecksums`], and how.
+    const CHECKSUMS: (Range<usize>, [u8; 2]) = (10..12, *b"CK");
+
+    /// Marks an upload whose fragments are written with their block's checksums.
+    #[must_use]
+    pub fn with_checksums(mut self) -> DataId {
+        let (position, mark) = DataId::CHECKSUMS;
+        self.0[position].copy_from_slice(&mark);
+        self
+    }
+
+    /// Whether a reader should look for the checksums on other devices if a fragment lacks them. This is only a hint: one
+    /// in 65,536 earlier IDs has the mark by chance.
+    pub fn expects_checksums(self) -> bool {
+        self == self.with_checksums()
+    }
 
     /// Marks an upload whose blocks a full device may store in its reserve.
     #[must_use]

@@ -14,6 +14,7 @@ mod directory;
 mod erasure;
 mod error;
 pub mod fair;
+mod fragment;
 pub mod jobs;
 mod key;
 #[cfg(feature = "testing")]
@@ -46,6 +47,7 @@ pub use directory::{
 };
 pub use erasure::{Codec, ErasureCode, ErasureCodeError, MAX_FRAGMENTS};
 pub use error::NodeError;
+pub use fragment::{BlockChecksums, FragmentRead, StoredFragment};
 pub use key::{BlockKey, DataId, DirectoryKey, ObjectKey, ObjectPath, PathError};
 pub use node::{
     BlockWrite, DeviceIndex, Health, ObjectWrite, RowDurability, RowTarget, StorageNode, StoredVersion, Work,

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BlockInfo, BlockKey, Digest, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite, Extent, Item,
-    ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey, ObjectPath, Page, Partition,
-    Partitions, PolicyIndex, Promise, Row, ScanPage, ScanQuery, Stamp, Timestamp, Tree, Version,
+    BlockChecksums, BlockInfo, BlockKey, Digest, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite,
+    Extent, FragmentRead, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey,
+    ObjectPath, Page, Partition, Partitions, PolicyIndex, Promise, Row, ScanPage, ScanQuery, Stamp,
+    Timestamp, Tree, Version,
 };
 
 /// A device of one node: its place in the node's own list.
@@ -268,6 +269,37 @@ pub trait StorageNode: Send + Sync + 'static {
         key: BlockKey,
         range: Range<u32>,
     ) -> Result<Bytes, NodeError>;
+
+    /// [`StorageNode::write_block`] for a fragment. A node without support stores it without the checksums.
+    async fn write_fragment(
+        &self,
+        device: DeviceIndex,
+        fragment: BlockWrite,
+        checksums: BlockChecksums,
+    ) -> Result<(), NodeError> {
+        let _ = checksums;
+        self.write_block(device, fragment).await
+    }
+
+    /// [`StorageNode::read_block`] for a fragment, with what is stored beside it. It costs no further I/O.
+    async fn read_fragment(
+        &self,
+        device: DeviceIndex,
+        key: BlockKey,
+        range: Range<u32>,
+    ) -> Result<FragmentRead, NodeError> {
+        Ok(FragmentRead::new(self.read_block(device, key, range).await?, None))
+    }
+
+    /// The checksums that are stored with each of these fragments. `None` also for one that is absent or damaged.
+    async fn block_checksums(
+        &self,
+        device: DeviceIndex,
+        keys: Vec<BlockKey>,
+    ) -> Result<Vec<Option<BlockChecksums>>, NodeError> {
+        let _ = device;
+        Ok(vec![None; keys.len()])
+    }
 
     /// Deletes blocks; those that are not there are passed over.
     async fn delete_blocks(&self, device: DeviceIndex, keys: Vec<BlockKey>) -> Result<(), NodeError>;

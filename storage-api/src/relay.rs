@@ -30,6 +30,9 @@ macro_rules! relay {
             read_object(key: $crate::ObjectKey, data: bool) -> Option<$crate::StoredVersion>;
             write_block(block: $crate::BlockWrite) -> ();
             read_block(key: $crate::BlockKey, range: std::ops::Range<u32>) -> bytes::Bytes;
+            write_fragment(fragment: $crate::BlockWrite, checksums: $crate::BlockChecksums) -> ();
+            read_fragment(key: $crate::BlockKey, range: std::ops::Range<u32>) -> $crate::FragmentRead;
+            block_checksums(keys: Vec<$crate::BlockKey>) -> Vec<Option<$crate::BlockChecksums>>;
             delete_blocks(keys: Vec<$crate::BlockKey>) -> ();
             write_directory(write: $crate::DirectoryWrite) -> ($crate::DirectoryInfo, bool);
             read_directory(key: $crate::DirectoryKey) -> Option<$crate::DirectoryInfo>;

@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use async_trait::async_trait;
 use bytes::Bytes;
 use kodiak_storage_api::{
-    BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, Directory, DirectoryChange, DirectoryInfo,
-    DirectoryKey, DirectoryWrite, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, Notes,
-    ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery,
-    Share, StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    BlockChecksums, BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, Directory, DirectoryChange,
+    DirectoryInfo, DirectoryKey, DirectoryWrite, FragmentRead, Item, ItemCopy, ItemKey, ListQuery, NodeError,
+    Note, NoteReply, Notes, ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability,
+    ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
 use crate::account_container::directories::Fence;
@@ -83,6 +83,27 @@ impl Node {
         task.spawn(async move { device.blocking_for(Purpose::Listing(key), list).await });
         let page = task.join_next().await.and_then(Result::ok);
         page.ok_or_else(|| NodeError::Unavailable("a listing was aborted".into()))?
+    }
+}
+
+impl Node {
+    /// A range of a block or of a fragment.
+    async fn read_range(
+        &self,
+        index: DeviceIndex,
+        key: BlockKey,
+        range: Range<u32>,
+    ) -> Result<FragmentRead, NodeError> {
+        let device = self.at(index)?;
+        device.courtesy.client();
+        // Sampled first, because the backfill may finish during the read.
+        let backfilling = device.held.is_missing(&[Tree::Blocks(key.policy)], key.place);
+        match block::block(&device, key, range.clone()).await {
+            Err(NodeError::NoBlock) if backfilling => {
+                Box::pin(self.read_moving_block(index, key, range)).await
+            }
+            read => read.map_err(|error| locate(error, &device)),
+        }
     }
 }
 
@@ -184,7 +205,16 @@ impl StorageNode for Node {
     }
 
     async fn write_block(&self, device: DeviceIndex, block: BlockWrite) -> Result<(), NodeError> {
-        self.at(device)?.ask(|done| Request::Block(Box::new(block), done)).await
+        self.at(device)?.ask(|done| Request::Block(Box::new(block), None, done)).await
+    }
+
+    async fn write_fragment(
+        &self,
+        device: DeviceIndex,
+        fragment: BlockWrite,
+        checksums: BlockChecksums,
+    ) -> Result<(), NodeError> {
+        self.at(device)?.ask(|done| Request::Block(Box::new(fragment), Some(Box::new(checksums)), done)).await
     }
 
     async fn read_block(
@@ -193,16 +223,24 @@ impl StorageNode for Node {
         key: BlockKey,
         range: Range<u32>,
     ) -> Result<Bytes, NodeError> {
-        let device = self.at(index)?;
-        device.courtesy.client();
-        // Sampled first, because the backfill may finish during the read.
-        let backfilling = device.held.is_missing(&[Tree::Blocks(key.policy)], key.place);
-        match block::block(&device, key, range.clone()).await {
-            Err(NodeError::NoBlock) if backfilling => {
-                Box::pin(self.read_moving_block(index, key, range)).await
-            }
-            read => read.map_err(|error| locate(error, &device)),
-        }
+        Ok(self.read_range(index, key, range).await?.data)
+    }
+
+    async fn read_fragment(
+        &self,
+        index: DeviceIndex,
+        key: BlockKey,
+        range: Range<u32>,
+    ) -> Result<FragmentRead, NodeError> {
+        self.read_range(index, key, range).await
+    }
+
+    async fn block_checksums(
+        &self,
+        device: DeviceIndex,
+        keys: Vec<BlockKey>,
+    ) -> Result<Vec<Option<BlockChecksums>>, NodeError> {
+        self.at(device)?.blocking(move |device| trees::block_checksums(device, &keys)).await
     }
 
     async fn delete_blocks(&self, device: DeviceIndex, keys: Vec<BlockKey>) -> Result<(), NodeError> {

@@ -3,10 +3,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kodiak_storage_api::{
-    BlockKey, DeviceIndex, DirectoryInfo, DirectoryKey, DirectoryWrite, NodeError, ObjectKey, Share,
-    StorageNode, Tree,
+    BlockKey, DeviceIndex, DirectoryInfo, DirectoryKey, DirectoryWrite, FragmentRead, NodeError, ObjectKey,
+    Share, StorageNode, Tree,
 };
 
 use crate::engine::device::Device;
@@ -108,10 +107,10 @@ impl Node {
         index: DeviceIndex,
         key: BlockKey,
         range: Range<u32>,
-    ) -> Result<Bytes, NodeError> {
+    ) -> Result<FragmentRead, NodeError> {
         let on_demand = self.on_demand.read().clone().ok_or_else(Share::no_vote)?;
-        if let Some(bytes) = on_demand.read_block(index, key, range.clone()).await {
-            return Ok(bytes);
+        if let Some(read) = on_demand.read_block(index, key, range.clone()).await {
+            return Ok(read);
         }
         // It may have moved here in the meantime.
         match block::block(&self.at(index)?, key, range).await {

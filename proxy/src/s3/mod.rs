@@ -57,6 +57,7 @@ use http::{HeaderName, HeaderValue, Method, Request, Response};
 use kodiak_auth::Authenticator;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::remote::digest::digest;
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody};
 use crate::observe::{Observer, TOP_ROUTE, TRACE_ROUTE, USAGE_ROUTE};
 use crate::store::SharedStore;

@@ -1,23 +1,29 @@
 //! Blocks of policies with an erasure code: a fragment on each device of the partition.
 //!
 //! A fragment's key names the upload that wrote it, and no upload is ever repeated: fragments of two
-//! writes cannot meet. Each is verified by its own checksums on its device.
+//! writes cannot meet. Each is verified by its own checksums on its device, and against those of its block in `verify`.
 
+#[cfg(test)]
+mod tests;
+mod verify;
 mod write;
 
 use std::ops::Range;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::future::{Either, select, try_join_all};
-use kodiak_storage_api::{BlockKey, Codec, Health, Map, NodeError, ObjectPath, Replica, Tree};
+use kodiak_storage_api::{
+    BlockChecksums, BlockKey, Codec, Health, Map, NodeError, ObjectPath, Replica, Tree,
+};
 
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::{Store, StoreError, hedge};
 use crate::observe::record::Timer;
+use verify::Digests;
 
 /// When a read last had to reconstruct a fragment.
 #[derive(Default)]
@@ -30,6 +36,7 @@ impl Reconstructions {
 }
 
 /// A block, and who keeps its fragments.
+#[derive(Clone)]
 pub(super) struct Fragments {
     /// The object or part that the block belongs to.
     owner: ObjectPath,
@@ -41,12 +48,26 @@ pub(super) struct Fragments {
     pub(super) replicas: Vec<Replica>,
     /// Bytes of the block.
     pub(super) len: usize,
+    /// Set once a device has returned them.
+    checksums: OnceLock<BlockChecksums>,
+    digests: Digests,
 }
 
 impl Fragments {
     /// Verified bytes of a range of the block: from the fragments that hold it, and what cannot be read
     /// from the same range of others.
     pub(super) async fn read(&self, range: Range<u32>) -> Result<Bytes, StoreError> {
+        match self.read_range(range.clone()).await {
+            // The block may have another code, or a fragment that its device could not vouch for may be wrong.
+            Err(error) if matches!(error, StoreError::Corrupt(_)) || self.has_other_code() => {
+                let block = Box::pin(self.read_verified()).await?.ok_or(error)?;
+                Ok(block.slice(range.start as usize..range.end as usize))
+            }
+            read => read,
+        }
+    }
+
+    async fn read_range(&self, range: Range<u32>) -> Result<Bytes, StoreError> {
         let len = self.codec.code().fragment_len(self.len);
         let range = range.start as usize..range.end as usize;
         let fragments = range.start / len..range.end.div_ceil(len);
@@ -127,7 +148,10 @@ impl Fragments {
     async fn search_handoffs(&self, fragment: usize, range: &Range<u32>) -> hedge::Answers<Bytes> {
         let (handoffs, key) = (self.handoffs(), self.key.of_fragment(fragment));
         let health: Vec<Health> = handoffs.iter().map(|handoff| handoff.node.health()).collect();
-        let read = |index: usize| handoffs[index].node.read_block(handoffs[index].device, key, range.clone());
+        let read = |index: usize| {
+            let read = handoffs[index].node.read_fragment(handoffs[index].device, key, range.clone());
+            async move { self.accept(fragment, read.await?).await }
+        };
         hedge::ask(&health, 1, hedge::PIECE_SLACK, read).await
     }
 
@@ -142,7 +166,12 @@ impl Fragments {
         }
         metrics::counter!("kodiak_fragments_rebuilt_total").increment(1);
         *self.reconstructions.0.lock() = Some(Instant::now());
-        self.codec.rebuild(found, fragment)
+        let rebuilt = self.codec.rebuild(found, fragment)?;
+        // A part of a fragment has no checksum. It is right if its sources and the code are, and those were checked.
+        if rebuilt.len() == self.codec.code().fragment_len(self.len) {
+            self.check_bytes(fragment, &rebuilt)?;
+        }
+        Ok(rebuilt)
     }
 
     fn health(&self, fragment: usize) -> Health {
@@ -153,8 +182,12 @@ impl Fragments {
         let missing = || NodeError::Unavailable(format!("no device holds fragment {fragment}"));
         let replica = self.replicas.get(fragment).ok_or_else(missing)?;
         let read = Timer::read(replica)
-            .time(replica.node.read_block(replica.device, self.key.of_fragment(fragment), range))
+            .time(replica.node.read_fragment(replica.device, self.key.of_fragment(fragment), range))
             .await;
+        let read = match read {
+            Ok(read) => self.accept(fragment, read).await,
+            Err(error) => Err(error),
+        };
         read.inspect_err(|error| match error {
             NodeError::Corrupt(_) => {
                 let node = self.map.node_name(replica);
@@ -184,6 +217,8 @@ impl Store {
             key,
             replicas,
             len,
+            checksums: OnceLock::new(),
+            digests: Digests::Stored,
         }))
     }
 }

@@ -388,7 +388,7 @@ impl Upload {
 
 impl Blocks {
     pub(super) fn new(store: &SharedStore, policy: PolicyIndex) -> Blocks {
-        let (since, data) = (Instant::now(), store.data_ids.next());
+        let (since, data) = (Instant::now(), store.data_ids.next().with_checksums());
         Blocks {
             store: store.clone(),
             policy,

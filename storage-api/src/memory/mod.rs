@@ -18,11 +18,11 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use crate::{
-    Assignment, Begins, BlockInfo, BlockKey, BlockWrite, Clock, DeviceIndex, Digest, Directory,
-    DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, Item, ItemCopy, ItemKey, ListQuery,
-    NodeError, Note, NoteReply, Notes, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Partitions,
-    Place, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp,
-    Tree, Vote, Votes, WorkId, WorkItem, WorkKind,
+    Assignment, Begins, BlockChecksums, BlockInfo, BlockKey, BlockWrite, Clock, DeviceIndex, Digest,
+    Directory, DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, FragmentRead, Item,
+    ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, Notes, ObjectKey, ObjectPath, ObjectWrite,
+    Page, Partition, Partitions, Place, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode,
+    StoredFragment, StoredVersion, Timestamp, Tree, Vote, Votes, WorkId, WorkItem, WorkKind,
 };
 use view::{Block, Record, View};
 
@@ -270,6 +270,22 @@ impl MemoryNode {
         self.device.lock().await.view.object(key, true).is_err()
     }
 
+    async fn store_block(
+        &self,
+        write: BlockWrite,
+        checksums: Option<BlockChecksums>,
+    ) -> Result<(), NodeError> {
+        let written = self.clock.now();
+        let step = |device: &mut Device, _: Faults| {
+            device.room(!write.key.data.is_urgent())?;
+            let data: Bytes = write.data.concat().into();
+            let BlockWrite { key, owner, digest, .. } = write;
+            let info = BlockInfo { owner, digest, written, len: data.len() as u32 };
+            Ok((Some(Record::Block(key, Block { info, checksums, data, quarantined: false })), ()))
+        };
+        self.change(step).await
+    }
+
     /// One change: checked, appended, synced, shown, answered, all others waiting meanwhile.
     async fn change<T>(
         &self,
@@ -399,18 +415,33 @@ impl StorageNode for MemoryNode {
     }
 
     async fn write_block(&self, _: DeviceIndex, write: BlockWrite) -> Result<(), NodeError> {
-        let written = self.clock.now();
-        let step = |device: &mut Device, _: Faults| {
-            device.room(!write.key.data.is_urgent())?;
-            let data: Bytes = write.data.concat().into();
-            let BlockWrite { key, owner, digest, .. } = write;
-            let info = BlockInfo { owner, digest, written, len: data.len() as u32 };
-            Ok((Some(Record::Block(key, Block { info, data, quarantined: false })), ()))
-        };
-        self.change(step).await
+        self.store_block(write, None).await
     }
 
-    async fn read_block(&self, _: DeviceIndex, key: BlockKey, range: Range<u32>) -> Result<Bytes, NodeError> {
+    async fn write_fragment(
+        &self,
+        _: DeviceIndex,
+        write: BlockWrite,
+        checksums: BlockChecksums,
+    ) -> Result<(), NodeError> {
+        self.store_block(write, Some(checksums)).await
+    }
+
+    async fn read_block(
+        &self,
+        device: DeviceIndex,
+        key: BlockKey,
+        range: Range<u32>,
+    ) -> Result<Bytes, NodeError> {
+        Ok(self.read_fragment(device, key, range).await?.data)
+    }
+
+    async fn read_fragment(
+        &self,
+        _: DeviceIndex,
+        key: BlockKey,
+        range: Range<u32>,
+    ) -> Result<FragmentRead, NodeError> {
         let device = self.device.lock().await;
         let absent = self.vote(&[Tree::Blocks(key.policy)], key.place).err().unwrap_or(NodeError::NoBlock);
         let block = device.view.blocks.get(&key).ok_or(absent)?;
@@ -421,7 +452,17 @@ impl StorageNode for MemoryNode {
         if range.start > range.end || range.end > block.data.len() {
             return Err(NodeError::Corrupt("range is outside the block".into()));
         }
-        Ok(block.data.slice(range))
+        let stored = StoredFragment::new(block.info.len, block.info.digest, block.checksums.clone());
+        Ok(FragmentRead::new(block.data.slice(range), Some(stored)))
+    }
+
+    async fn block_checksums(
+        &self,
+        _: DeviceIndex,
+        keys: Vec<BlockKey>,
+    ) -> Result<Vec<Option<BlockChecksums>>, NodeError> {
+        let device = self.device.lock().await;
+        Ok(keys.iter().map(|key| device.view.blocks.get(key)?.checksums.clone()).collect())
     }
 
     async fn delete_blocks(&self, _: DeviceIndex, keys: Vec<BlockKey>) -> Result<(), NodeError> {

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::{
-    BlockInfo, BlockKey, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, Item, ItemKey,
-    ListQuery, NodeError, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Place, Row, RowDurability,
-    Stamp, Stats, StoredVersion, Timestamp, WorkId, WorkKind,
+    BlockChecksums, BlockInfo, BlockKey, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite, Entry, Item,
+    ItemKey, ListQuery, NodeError, ObjectKey, ObjectPath, ObjectWrite, Page, Partition, Place, Row,
+    RowDurability, Stamp, Stats, StoredVersion, Timestamp, WorkId, WorkKind,
 };
 
 use super::queues::Queues;
@@ -65,6 +65,7 @@ pub(super) struct Object {
 #[derive(Clone)]
 pub(super) struct Block {
     pub(super) info: BlockInfo,
+    pub(super) checksums: Option<BlockChecksums>,
     pub(super) data: Bytes,
     pub(super) quarantined: bool,
 }

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | 1 | protocol version |
 //! | 4 | length of the message, big-endian |
-//! | … | the message in postcard: [`super::Request`] or [`super::Response`] |
+//! | … | the message in postcard: [`super::Request`], perhaps with a [`Suffix`], or [`super::Response`] |
 //! | … | the payload, to the end: an object's or a block's bytes |
 //!
 //! The payload is not part of the message so that it is never copied into it or out of it.
@@ -20,7 +20,7 @@ use http_body_util::BodyExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Request, Versions, wire};
+use super::{Request, Suffix, Versions, wire};
 use crate::fair::{Flow, cpu};
 use crate::pool::POOL;
 use crate::{BLOCK_SIZE, Buffer, Buffers};
@@ -118,10 +118,19 @@ impl Received {
 
     /// Reads the message, if it is of one of these versions.
     pub fn read<M: DeserializeOwned>(&self, ours: Versions) -> Result<M, FrameError> {
+        self.take(ours).map(|(message, _)| message)
+    }
+
+    /// Reads a request and its suffix. An unknown suffix is ignored, as an older node would.
+    pub fn read_request(&self, ours: Versions) -> Result<(Request, Option<Suffix>), FrameError> {
+        self.take(ours).map(|(request, rest)| (request, postcard::from_bytes(rest).ok()))
+    }
+
+    fn take<M: DeserializeOwned>(&self, ours: Versions) -> Result<(M, &[u8]), FrameError> {
         if !ours.contain(self.version) {
             return Err(FrameError::Version { theirs: self.version, ours });
         }
-        postcard::from_bytes(&self.message).map_err(|error| FrameError::Unreadable(error.to_string()))
+        postcard::take_from_bytes(&self.message).map_err(|error| FrameError::Unreadable(error.to_string()))
     }
 
     /// The flow of a request. A malformed one is refused later, when the server reads it.

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::fair::Flow;
 use crate::{
-    BlockInfo, BlockKey, BlockWrite, Digest, DirectoryInfo, DirectoryKey, DirectoryWrite, Item, ItemCopy,
-    ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row,
-    RowDurability, ScanPage, ScanQuery, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    BlockChecksums, BlockInfo, BlockKey, BlockWrite, Digest, DirectoryInfo, DirectoryKey, DirectoryWrite,
+    Item, ItemCopy, ItemKey, ListQuery, NodeError, ObjectKey, ObjectWrite, Page, Partition, Partitions,
+    Promise, Row, RowDurability, ScanPage, ScanQuery, StoredVersion, Timestamp, Tree, WorkId, WorkItem,
+    WorkKind,
 };
 
 /// What either side tells the other with every message.
@@ -38,6 +39,20 @@ pub struct Request {
     pub row_device: Option<String>,
     /// What is to be done.
     pub call: Call,
+}
+
+/// Follows a [`Request`] in its message, and makes its call mean another method. Older nodes ignore it.
+///
+/// The payload cannot carry this: that of a bulk call is the block, and takes a block's buffer. New variants go to the end.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Suffix {
+    /// Of [`Call::WriteBlock`].
+    WriteFragment(BlockChecksums),
+    /// Of [`Call::ReadBlock`]. In the response's payload, the [`crate::StoredFragment`] follows the range.
+    ReadFragment,
+    /// Of [`Call::BlockInfos`]. The response's payload has the checksums.
+    BlockChecksums,
 }
 
 /// The answer to a [`Request`].

@@ -30,7 +30,7 @@ pub mod wire;
 pub use frame::{Chunks, Frame, FrameError, Received, collect, collect_block};
 pub use gate::Gate;
 pub use gated::Gated;
-pub use message::{Call, Head, Reply, Request, Response};
+pub use message::{Call, Head, Reply, Request, Response, Suffix};
 pub use node::{RemoteNode, Settings};
 pub use party::{ClusterView, Party};
 pub use tls::{ALPN_GRPC, Identity, Socket, host_name, identify, socket, with_alpn};

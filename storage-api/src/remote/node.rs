@@ -14,14 +14,14 @@ use tokio::time::{Instant, timeout};
 use super::health::{Filling, MissedWrites, Pace};
 use super::link::{Failure, Link, Route};
 use super::meters::{Meters, Outcome};
-use super::{Call, Frame, Party, Received, Reply, Request, Response};
+use super::{Call, Frame, Party, Received, Reply, Request, Response, Suffix};
 use crate::budget::grown;
 use crate::fair::{FairPermit, FairSemaphore, Flow};
 use crate::{
-    BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, DirectoryInfo, DirectoryKey, DirectoryWrite,
-    Health, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey, ObjectWrite, Page,
-    Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery, Share, StorageNode,
-    StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    BlockChecksums, BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, DirectoryInfo, DirectoryKey,
+    DirectoryWrite, FragmentRead, Health, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply,
+    ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery,
+    Share, StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
 /// Bounds of the calls to one peer. The default counts are [`grown`] on a large machine.
@@ -189,7 +189,7 @@ impl RemoteNode {
     fn frame(
         &self,
         device: DeviceIndex,
-        call: Call,
+        (call, suffix): (Call, Option<Suffix>),
         payload: Vec<Bytes>,
         lane: &Lane,
     ) -> Result<Frame, NodeError> {
@@ -204,14 +204,29 @@ impl RemoteNode {
             row_device: row.map(|row| self.name(row.device)).transpose()?,
             call,
         };
-        Frame::new(&request, payload, self.party.versions().newest).map_err(|error| self.unavailable(error))
+        let version = self.party.versions().newest;
+        let frame = match suffix {
+            Some(suffix) => Frame::new(&(request, suffix), payload, version),
+            None => Frame::new(&request, payload, version),
+        };
+        frame.map_err(|error| self.unavailable(error))
     }
 
     /// Makes a call, with the bytes that go with it.
-    async fn ask(
+    fn ask(
         &self,
         device: DeviceIndex,
         call: Call,
+        payload: Vec<Bytes>,
+    ) -> impl Future<Output = Result<(Reply, Vec<Bytes>), NodeError>> {
+        self.ask_with(device, call, None, payload)
+    }
+
+    async fn ask_with(
+        &self,
+        device: DeviceIndex,
+        call: Call,
+        suffix: Option<Suffix>,
         payload: Vec<Bytes>,
     ) -> Result<(Reply, Vec<Bytes>), NodeError> {
         let (name, bulk, begun) = (call.name(), call.is_bulk(), Instant::now());
@@ -226,7 +241,7 @@ impl RemoteNode {
         let write = is_write.then(|| self.missed_writes.begin());
         let room = lane.room.try_acquire().ok_or_else(|| call.flow());
         let route = Route::of(&call);
-        let frame = self.frame(device, call, payload, lane)?;
+        let frame = self.frame(device, (call, suffix), payload, lane)?;
         let ended = |outcome| self.meters.ended(name, outcome, begun.elapsed());
         let room = match room {
             Err(flow) if self.link.breaker.is_closed() => Box::pin(lane.wait(flow, bulk)).await,
@@ -403,6 +418,53 @@ impl StorageNode for RemoteNode {
                 if bytes.len() == wanted { Ok(bytes) } else { self.odd() }
             }
             _ => self.odd(),
+        }
+    }
+
+    async fn write_fragment(
+        &self,
+        device: DeviceIndex,
+        mut fragment: BlockWrite,
+        checksums: BlockChecksums,
+    ) -> Result<(), NodeError> {
+        let data = std::mem::take(&mut fragment.data);
+        let call = Call::WriteBlock(Box::new(fragment));
+        match self.ask_with(device, call, Some(Suffix::WriteFragment(checksums)), data).await? {
+            (Reply::Done, _) => Ok(()),
+            _ => self.odd(),
+        }
+    }
+
+    async fn read_fragment(
+        &self,
+        device: DeviceIndex,
+        key: BlockKey,
+        range: Range<u32>,
+    ) -> Result<FragmentRead, NodeError> {
+        let wanted = range.len();
+        let call = Call::ReadBlock { key, range };
+        let asked = self.ask_with(device, call, Some(Suffix::ReadFragment), Vec::new()).await?;
+        let (Reply::Bytes, payload) = asked else { return self.odd() };
+        let mut data = Received::joined(payload);
+        let stored = match data.get(wanted..) {
+            Some([]) => None,
+            Some(rest) => postcard::from_bytes(rest).or_else(|_| self.odd())?,
+            None => return self.odd(),
+        };
+        data.truncate(wanted);
+        Ok(FragmentRead::new(data, stored))
+    }
+
+    async fn block_checksums(
+        &self,
+        device: DeviceIndex,
+        keys: Vec<BlockKey>,
+    ) -> Result<Vec<Option<BlockChecksums>>, NodeError> {
+        let count = keys.len();
+        let call = Call::BlockInfos { keys };
+        match self.ask_with(device, call, Some(Suffix::BlockChecksums), Vec::new()).await? {
+            (Reply::Bytes, reply) => postcard::from_bytes(&Received::joined(reply)).or_else(|_| self.odd()),
+            _ => Ok(vec![None; count]),
         }
     }
 

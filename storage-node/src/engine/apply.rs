@@ -378,6 +378,16 @@ impl Applier {
         kind: Kind,
         location: &Location,
     ) -> Result<M, NodeError> {
+        self.read_head(kind, location, |head| head.decode())
+    }
+
+    /// Reads and verifies everything before a record's data, and decodes it.
+    pub(crate) fn read_head<T>(
+        &self,
+        kind: Kind,
+        location: &Location,
+        decode: impl FnOnce(&needle::Head<'_>) -> Result<T, needle::NeedleError>,
+    ) -> Result<T, NodeError> {
         let volume = self.volumes.of(location)?;
         let mut bytes = vec![0; location.head_len()];
         let read = volume.file.read_at(&mut bytes, location.offset);
@@ -387,7 +397,7 @@ impl Applier {
         if head.header.kind != kind {
             return Err(NodeError::Corrupt("unexpected log record type".into()));
         }
-        head.decode().map_err(damaged)
+        decode(&head).map_err(damaged)
     }
 }
 

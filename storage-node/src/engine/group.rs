@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kodiak_storage_api::{
-    BlockKey, BlockWrite, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey, NodeError, Note, NoteReply,
-    ObjectKey, ObjectWrite, Promise, Row, Timestamp,
+    BlockChecksums, BlockKey, BlockWrite, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey, NodeError,
+    Note, NoteReply, ObjectKey, ObjectWrite, Promise, Row, Timestamp,
 };
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -34,8 +34,8 @@ pub enum Request {
     Prepare(ObjectKey, (Timestamp, Timestamp), Done<Promise>),
     /// Handle a note that depends on the stored versions or the promises.
     Note(Note, Done<NoteReply>),
-    /// Store a block.
-    Block(Box<BlockWrite>, Done<()>),
+    /// Store a block, or a fragment with the checksums of its block.
+    Block(Box<BlockWrite>, Option<Box<BlockChecksums>>, Done<()>),
     /// Delete blocks.
     DeleteBlocks(Vec<BlockKey>, Done<()>),
     /// Change an account or container.
@@ -134,7 +134,7 @@ impl Request {
     pub fn data_len(&self) -> usize {
         match self {
             Request::Object(write, _) | Request::Learn(write, _) => write.inline.iter().map(Bytes::len).sum(),
-            Request::Block(block, _) => block.data.iter().map(Bytes::len).sum(),
+            Request::Block(block, ..) => block.data.iter().map(Bytes::len).sum(),
             Request::Move(moved, _) => moved.data.len(),
             _ => 0,
         }
@@ -155,7 +155,7 @@ impl Request {
             Request::Note(Note::Chosen(versions), _) => {
                 versions.iter().map(|(key, _)| Name::Object(*key)).collect()
             }
-            Request::Block(block, _) => vec![Name::Block(block.key)],
+            Request::Block(block, ..) => vec![Name::Block(block.key)],
             Request::DeleteBlocks(keys, _) => keys.iter().map(|key| Name::Block(*key)).collect(),
             Request::Directory(write, _) => vec![Name::Directory(write.key)],
             Request::Forget(forgotten, _) => forgotten.items.iter().filter_map(|i| item(&i.key)).collect(),

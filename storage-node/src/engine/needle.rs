@@ -20,13 +20,16 @@
 //! | then | data |
 //! | then | zeros up to a multiple of 64 |
 //!
+//! In the metadata of a fragment, `Some` of its [`BlockChecksums`] can follow the struct. Earlier releases take them for
+//! padding, and padding reads as `None`.
+//!
 //! The CRCs of header, metadata and table begin from the volume's random salt: a needle that a user
 //! hides in an object's data is never taken for one, and neither is one of an older volume.
 
 use bytes::Bytes;
 use kodiak_storage_api::{
-    BlockKey, CHECKSUM_CHUNK, Directory, DirectoryKey, Item, ObjectKey, ObjectPath, Row, Stamp, Timestamp,
-    Version,
+    BlockChecksums, BlockKey, CHECKSUM_CHUNK, Directory, DirectoryKey, Item, ObjectKey, ObjectPath, Row,
+    Stamp, Timestamp, Version,
 };
 use serde::{Deserialize, Serialize};
 
@@ -393,6 +396,15 @@ impl Head<'_> {
     /// Decodes the metadata.
     pub fn decode<'de, M: Deserialize<'de>>(&'de self) -> Result<M, NeedleError> {
         postcard::from_bytes(self.meta).map_err(|_| NeedleError::Metadata)
+    }
+
+    /// Decodes the metadata of a fragment, and the checksums that follow it.
+    pub(crate) fn decode_fragment(&self) -> Result<(BlockMeta, Option<BlockChecksums>), NeedleError> {
+        let (meta, rest) = postcard::take_from_bytes(self.meta).map_err(|_| NeedleError::Metadata)?;
+        if rest.is_empty() {
+            return Ok((meta, None));
+        }
+        Ok((meta, postcard::from_bytes(rest).map_err(|_| NeedleError::Metadata)?))
     }
 }
 

@@ -17,8 +17,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kodiak_storage_api::{
-    BlockKey, BlockWrite, Clock, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey, NodeError, Notes,
-    ObjectKey, ObjectWrite, Promise, Refusal, Row, Timestamp, Vote, Votes,
+    BlockChecksums, BlockKey, BlockWrite, Clock, DirectoryInfo, DirectoryKey, DirectoryWrite, ItemKey,
+    NodeError, Notes, ObjectKey, ObjectWrite, Promise, Refusal, Row, Timestamp, Vote, Votes,
 };
 use parking_lot::Mutex;
 use serde::ser::{Serialize, SerializeTuple, Serializer};
@@ -194,7 +194,7 @@ impl Writer {
             Request::Learn(write, done) => self.add_object(write, true, done),
             Request::Prepare(key, ballot, done) => drop(done.send(self.promise(&key, ballot))),
             Request::Note(note, done) => drop(done.send(self.handle_note(note))),
-            Request::Block(block, done) => self.add_block(*block, done),
+            Request::Block(block, checksums, done) => self.add_block(*block, checksums.as_deref(), done),
             Request::DeleteBlocks(keys, done) => self.add_delete(keys, done),
             Request::Directory(write, done) => {
                 let shard = directories.shard_of(&write.key);
@@ -260,7 +260,7 @@ impl Writer {
         self.votes.promise(key, held, ballot, origin).map_err(NodeError::Stale)
     }
 
-    fn add_block(&mut self, block: BlockWrite, done: Done<()>) {
+    fn add_block(&mut self, block: BlockWrite, checksums: Option<&BlockChecksums>, done: Done<()>) {
         let added = (|| {
             let old = self.shared.applier.block(&block.key)?;
             let meta = BlockMeta {
@@ -270,7 +270,12 @@ impl Writer {
                 written: self.shared.clock.now(),
             };
             let claim = claims::of_block(&block.key, old);
-            let location = self.group.add(&mut self.tail, Kind::Block, &meta, &block.data, claim)?;
+            let location = match checksums {
+                Some(_) => {
+                    self.group.add(&mut self.tail, Kind::Block, &(meta, checksums), &block.data, claim)?
+                }
+                None => self.group.add(&mut self.tail, Kind::Block, &meta, &block.data, claim)?,
+            };
             Ok((location, old))
         })();
         match added {
@@ -434,7 +439,7 @@ pub fn refuse(request: Request, error: NodeError) {
         Request::Prepare(_, _, done) => drop(done.send(Err(error))),
         Request::Object(_, done)
         | Request::Learn(_, done)
-        | Request::Block(_, done)
+        | Request::Block(.., done)
         | Request::DeleteBlocks(_, done)
         | Request::Rows(_, _, _, done)
         | Request::Move(_, done)

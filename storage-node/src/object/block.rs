@@ -8,16 +8,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kodiak_storage_api::pool::POOL;
-use kodiak_storage_api::{BlockKey, CHECKSUM_CHUNK, NodeError};
+use kodiak_storage_api::{BlockKey, CHECKSUM_CHUNK, FragmentRead, NodeError, StoredFragment};
 
 use crate::engine::apply::damaged;
 use crate::engine::deadline::Purpose;
 use crate::engine::device::Device;
 use crate::engine::fault;
 use crate::engine::index::{BlockEntry, Family, block_key};
-use crate::engine::needle::{self, Kind, Location, NeedleError, PAGE};
+use crate::engine::needle::{self, Head, Kind, Location, NeedleError, PAGE};
 use crate::engine::volume::Volume;
 use crate::object::read::{Attempt, Patience, blocking, read};
 
@@ -35,7 +34,11 @@ struct BlockRead {
 }
 
 /// Returns verified bytes of a block. Uses a blocking thread unless the index and the data are cached.
-pub async fn block(device: &Arc<Device>, key: BlockKey, range: Range<u32>) -> Result<Bytes, NodeError> {
+pub async fn block(
+    device: &Arc<Device>,
+    key: BlockKey,
+    range: Range<u32>,
+) -> Result<FragmentRead, NodeError> {
     let mut request = BlockRead { key, range, direct: None };
     if let Some(bytes) = request.attempt(device, Patience::Cached)? {
         return Ok(bytes);
@@ -46,7 +49,7 @@ pub async fn block(device: &Arc<Device>, key: BlockKey, range: Range<u32>) -> Re
 }
 
 impl BlockRead {
-    fn attempt(&mut self, device: &Device, patience: Patience) -> Attempt<Bytes> {
+    fn attempt(&mut self, device: &Device, patience: Patience) -> Attempt<FragmentRead> {
         // Compaction may move the record after the index lookup. The second lookup finds its new location.
         for last in [false, true] {
             let Some(location) = self.location(device, patience)? else { return Ok(None) };
@@ -75,7 +78,7 @@ impl BlockRead {
     }
 
     /// Reads the record's header, and then the checksum chunks that hold the range.
-    fn bytes(&mut self, device: &Device, location: &Location, patience: Patience) -> Attempt<Bytes> {
+    fn bytes(&mut self, device: &Device, location: &Location, patience: Patience) -> Attempt<FragmentRead> {
         let (start, end) = (self.range.start as usize, self.range.end as usize);
         if start > end || end > location.data_len as usize {
             return Err(NodeError::Corrupt(format!(
@@ -105,6 +108,7 @@ impl BlockRead {
         if head.header.kind != Kind::Block {
             return Err(damaged(NeedleError::Metadata));
         }
+        let stored = self.key.fragment().map(|_| self.stored_fragment(&head)).transpose()?;
         let mut data = POOL.take(len);
         if direct {
             read_direct(&volume, &mut data, offset).map_err(|error| fault::response(&error))?;
@@ -113,7 +117,15 @@ impl BlockRead {
         }
         head.verify(first, &data).map_err(damaged)?;
         device.shared.applier.volumes.record_read(location, len);
-        Ok(Some(data.freeze().slice(start - skipped..end - skipped)))
+        Ok(Some(FragmentRead::new(data.freeze().slice(start - skipped..end - skipped), stored)))
+    }
+
+    fn stored_fragment(&self, head: &Head<'_>) -> Result<StoredFragment, NodeError> {
+        let (meta, checksums) = head.decode_fragment().map_err(damaged)?;
+        if meta.key != self.key {
+            return Err(NodeError::Corrupt("the index points to another fragment".into()));
+        }
+        Ok(StoredFragment::new(head.header.location.data_len, meta.digest, checksums))
     }
 }
 

@@ -10,7 +10,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use kodiak_storage_api::jobs::yielding;
 use kodiak_storage_api::{
-    BlockInfo, BlockKey, BlockWrite, BucketSet, Codec, Item, ItemCopy, ItemKey, NodeError, Replica,
+    BlockChecksums, BlockInfo, BlockKey, BlockWrite, BucketSet, Codec, Item, ItemCopy, ItemKey, NodeError,
+    Replica,
 };
 
 use super::heal::{Healed, Healer, PAGE, ROWS_AT_ONCE, Slice, read_items, scan};
@@ -127,7 +128,7 @@ impl Healer {
             let holder = survey.found.entry(block).or_default().entry(fragment).or_insert(mine);
             let Some(owner) = primaries.get(fragment).filter(|_| *holder == fragment) else { continue };
             if !survey.away.contains(&fragment) {
-                match self.holds_intact(owner, block.of_fragment(fragment)).await {
+                match self.holds_intact(owner, block.of_fragment(fragment), &primaries[mine]).await {
                     Ok(true) => {
                         redundant.push(item);
                         continue;
@@ -145,13 +146,19 @@ impl Healer {
         Ok(())
     }
 
-    /// Reads a fragment back before its only other copy is deleted: the index also lists fragments with undetected damage.
-    /// An error means that the device did not respond.
-    pub(super) async fn holds_intact(&self, owner: &Replica, key: BlockKey) -> Result<bool, NodeError> {
+    /// Reads a fragment back before its only other copy, on `local`, is deleted: the index also lists fragments with
+    /// undetected damage. An error means that the device did not respond.
+    pub(super) async fn holds_intact(
+        &self,
+        owner: &Replica,
+        key: BlockKey,
+        local: &Replica,
+    ) -> Result<bool, NodeError> {
         let copy = read_items(owner, &[ItemKey::Block(key)]).await?.pop();
         let Some(Ok(Some(ItemCopy::Block { info, data }))) = copy else { return Ok(false) };
         self.pace.take(data.len()).await;
-        Ok(*blake3::hash(&data).as_bytes() == info.digest)
+        let checksums = find_checksums(&[(owner, key), (local, key)]).await;
+        Ok(verify(key, &info, &data, checksums.as_ref()).is_ok())
     }
 
     async fn mend(
@@ -162,60 +169,142 @@ impl Healer {
         fragments: &BTreeMap<usize, usize>,
         target: usize,
     ) -> Result<u64, NodeError> {
-        let (info, data) = match fragments.get(&target) {
-            Some(holder) => self.fragment(&replicas[*holder], block.of_fragment(target)).await?,
-            None => self.computed(codec, replicas, block, fragments, target).await?,
+        let holders: Vec<_> = fragments
+            .iter()
+            .map(|(fragment, holder)| (&replicas[*holder], block.of_fragment(*fragment)))
+            .collect();
+        let checksums = find_checksums(&holders).await;
+        let key = block.of_fragment(target);
+
+        let mut copy = None;
+        if let Some(holder) = fragments.get(&target) {
+            copy = read_verified(&replicas[*holder], key, checksums.as_ref()).await;
+        }
+        let (info, data) = match copy {
+            Some(copy) => copy,
+            None => compute(codec, &holders, key, checksums.as_ref()).await?,
         };
-        let (to, bytes) = (&replicas[target], data.len() as u64);
+        self.put_fragment(&replicas[target], Fragment { key, info, data, checksums }).await
+    }
+
+    /// Returns the bytes written.
+    pub(super) async fn put_fragment(&self, to: &Replica, fragment: Fragment) -> Result<u64, NodeError> {
+        let Fragment { key, info, data, checksums } = fragment;
+        let bytes = data.len() as u64;
         self.pace.take(data.len()).await;
-        let digest = *blake3::hash(&data).as_bytes();
-        let write =
-            BlockWrite { key: block.of_fragment(target), owner: info.owner, digest, data: vec![data] };
-        yielding(|| to.node.write_block(to.device, write.clone())).await?;
+
+        let write = BlockWrite { key, owner: info.owner, digest: info.digest, data: vec![data] };
+        yielding(|| match checksums.clone() {
+            Some(checksums) => to.node.write_fragment(to.device, write.clone(), checksums),
+            None => to.node.write_block(to.device, write.clone()),
+        })
+        .await?;
         Ok(bytes)
     }
+}
 
-    async fn computed(
-        &self,
-        codec: &Codec,
-        replicas: &[Replica],
-        block: BlockKey,
-        fragments: &BTreeMap<usize, usize>,
-        target: usize,
-    ) -> Result<(BlockInfo, Bytes), NodeError> {
-        let mut parts = vec![None; codec.code().fragments()];
-        let (mut known, mut left) = (None, codec.code().data());
-        for (fragment, holder) in fragments {
-            if left == 0 {
-                break;
-            }
-            match self.fragment(&replicas[*holder], block.of_fragment(*fragment)).await {
-                Ok((info, data)) => {
-                    known = Some(info);
-                    if let Some(part) = parts.get_mut(*fragment) {
-                        *part = Some(data);
-                        left -= 1;
-                    }
-                }
-                Err(error) => tracing::debug!(?block, fragment, %error, "a fragment cannot be read"),
-            }
-        }
-        match known {
-            Some(info) if left == 0 => Ok((info, codec.rebuild(&parts, target)?)),
-            _ => Err(NodeError::Unavailable("too few fragments".into())),
+/// A verified fragment on its way to a device.
+pub(super) struct Fragment {
+    pub(super) key: BlockKey,
+    pub(super) info: BlockInfo,
+    pub(super) data: Bytes,
+    pub(super) checksums: Option<BlockChecksums>,
+}
+
+/// A block's checksums from any of its fragments. Those of earlier releases have none.
+async fn find_checksums(holders: &[(&Replica, BlockKey)]) -> Option<BlockChecksums> {
+    for &(holder, key) in holders {
+        let found = yielding(|| holder.node.block_checksums(holder.device, vec![key])).await;
+        let found = found.unwrap_or_default().pop().flatten().filter(|checksums| checksums.are_of(key));
+        if found.is_some() {
+            return found;
         }
     }
+    None
+}
 
-    /// A verified fragment.
-    async fn fragment(&self, from: &Replica, key: BlockKey) -> Result<(BlockInfo, Bytes), NodeError> {
+/// Checks a fragment against its own digest and against its block's checksums.
+pub(super) fn verify(
+    key: BlockKey,
+    info: &BlockInfo,
+    data: &[u8],
+    checksums: Option<&BlockChecksums>,
+) -> Result<(), NodeError> {
+    if blake3::hash(data) != info.digest {
+        return Err(NodeError::Corrupt("fragment does not match its digest".into()));
+    }
+    require_match(key, &info.digest, checksums)
+}
+
+fn require_match(
+    key: BlockKey,
+    digest: &[u8; 32],
+    checksums: Option<&BlockChecksums>,
+) -> Result<(), NodeError> {
+    if checksums.is_some_and(|checksums| !checksums.matches(key, digest)) {
+        return Err(NodeError::Corrupt("fragment does not match the checksums of its block".into()));
+    }
+    Ok(())
+}
+
+async fn read_verified(
+    from: &Replica,
+    key: BlockKey,
+    checksums: Option<&BlockChecksums>,
+) -> Option<(BlockInfo, Bytes)> {
+    let read = async {
         let mut copies = read_items(from, &[ItemKey::Block(key)]).await?;
         let Some(ItemCopy::Block { info, data }) = copies.pop().transpose()?.flatten() else {
             return Err(NodeError::NoBlock);
         };
+        verify(key, &info, &data, checksums).map(|()| (info, data))
+    };
+    read.await.inspect_err(|error| tracing::debug!(?key, %error, "a fragment cannot be read")).ok()
+}
 
-        if *blake3::hash(&data).as_bytes() != info.digest {
-            return Err(NodeError::Corrupt("fragment does not match its digest".into()));
+/// Computes a fragment from the first others that are intact. The block's own code takes precedence over the policy's.
+async fn compute(
+    codec: &Codec,
+    holders: &[(&Replica, BlockKey)],
+    key: BlockKey,
+    checksums: Option<&BlockChecksums>,
+) -> Result<(BlockInfo, Bytes), NodeError> {
+    let own = checksums.map(BlockChecksums::code).filter(|code| *code != codec.code()).map(Codec::new);
+    let codec = own.as_ref().unwrap_or(codec);
+
+    let mut sources = Vec::new();
+    for &(holder, source) in holders {
+        if sources.len() < codec.code().data() && source != key {
+            sources.extend(
+                read_verified(holder, source, checksums).await.map(|(info, data)| (source, info, data)),
+            );
         }
-        Ok((info, data))
     }
+    rebuild(codec, sources, key, checksums)
+}
+
+/// Decodes a fragment from verified others, and checks the result.
+pub(super) fn rebuild(
+    codec: &Codec,
+    sources: Vec<(BlockKey, BlockInfo, Bytes)>,
+    key: BlockKey,
+    checksums: Option<&BlockChecksums>,
+) -> Result<(BlockInfo, Bytes), NodeError> {
+    let mut parts = vec![None; codec.code().fragments()];
+    let mut known = None;
+    for (source, info, data) in sources {
+        if let Some(part) = source.fragment().and_then(|fragment| parts.get_mut(fragment)) {
+            *part = Some(data);
+            known = Some(info);
+        }
+    }
+    let suffice = parts.iter().flatten().count() >= codec.code().data();
+    let Some((info, wanted)) = known.zip(key.fragment()).filter(|_| suffice) else {
+        return Err(NodeError::Unavailable("too few fragments".into()));
+    };
+
+    let data = codec.rebuild(&parts, wanted)?;
+    let digest = blake3::hash(&data).into();
+    require_match(key, &digest, checksums)?;
+    Ok((BlockInfo { digest, ..info }, data))
 }

@@ -28,7 +28,7 @@ impl Healer {
                         .fragment()
                         .filter(|fragment| held.get(*fragment).is_some_and(Option::is_some))
                     {
-                        Some(fragment) => self.holds_intact(&replicas[fragment], *block).await?,
+                        Some(fragment) => self.holds_intact(&replicas[fragment], *block, local).await?,
                         None => false,
                     },
                     _ => held.iter().flatten().count() == last,

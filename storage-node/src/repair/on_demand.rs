@@ -9,11 +9,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{select_ok, try_join_all};
 use kodiak_storage_api::jobs::{Job, JobKind, Jobs, Pace};
 use kodiak_storage_api::{
-    BlockKey, Clock, DeviceIndex, ItemKey, NodeError, ObjectKey, Place, Replica, Share, Timestamp, Tree,
+    BlockKey, Clock, DeviceIndex, FragmentRead, ItemKey, NodeError, ObjectKey, Place, Replica, Share,
+    Timestamp, Tree,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -139,15 +139,22 @@ impl OnDemand {
     }
 
     /// Reads a block from any other device.
-    pub async fn read_block(&self, device: DeviceIndex, key: BlockKey, range: Range<u32>) -> Option<Bytes> {
+    pub async fn read_block(
+        &self,
+        device: DeviceIndex,
+        key: BlockKey,
+        range: Range<u32>,
+    ) -> Option<FragmentRead> {
         let target = self.target(device, Tree::Blocks(key.policy), key.place, 1)?;
-        let reads =
-            target.other_devices().ok()?.map(|other| other.node.read_block(other.device, key, range.clone()));
+        let reads = target
+            .other_devices()
+            .ok()?
+            .map(|other| other.node.read_fragment(other.device, key, range.clone()));
         let reads: Vec<_> = reads.collect();
         if reads.is_empty() {
             return None;
         }
-        timeout(TIMEOUT, select_ok(reads)).await.ok()?.ok().map(|(bytes, _)| bytes)
+        timeout(TIMEOUT, select_ok(reads)).await.ok()?.ok().map(|(read, _)| read)
     }
 
     /// Backfills the partition of an account or container if it has at most `max_replicas`, and waits for that. After

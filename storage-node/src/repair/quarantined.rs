@@ -65,7 +65,7 @@ impl QuarantineRepair {
                 self.healed.add(heal(healer, local, slice, &[]).await?);
             }
         } else if !self.unreachable.iter().any(|peer| peer.is(owner)) {
-            match healer.holds_intact(owner, key).await {
+            match healer.holds_intact(owner, key, local).await {
                 Ok(true) => {
                     yielding(|| local.node.delete_blocks(local.device, vec![key])).await?;
                 }

@@ -11,12 +11,13 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_storage_api::jobs::{Job, yielding};
 use kodiak_storage_api::{
-    BlockInfo, BucketSet, Codec, Item, ItemCopy, ItemKey, NodeError, Partition, Replica, ScanCursor,
-    ScanQuery, Tree,
+    BlockChecksums, BlockKey, BucketSet, Codec, Item, ItemCopy, ItemKey, NodeError, Partition, Replica,
+    ScanCursor, ScanQuery, Tree,
 };
 
 use tokio::sync::{Mutex, MutexGuard};
 
+use super::fragments::{Fragment, rebuild, verify};
 use super::heal::{Healed, Healer, PAGE, read_items};
 use super::replicator::tally;
 use crate::engine::device::Device;
@@ -59,6 +60,18 @@ struct Task {
     key: ItemKey,
     sources: Vec<(usize, ItemKey)>,
     codec: Option<Arc<Codec>>,
+}
+
+/// What a peer has returned for one key.
+struct Source {
+    copy: ItemCopy,
+    checksums: Option<BlockChecksums>,
+}
+
+/// The result of a [`Task`].
+enum Fetched {
+    Item(ItemKey, ItemCopy),
+    Fragment(Fragment),
 }
 
 /// The backfill of one local device.
@@ -174,9 +187,14 @@ impl Backfill<'_> {
         Some(Task { key: key_at(self.local)?, sources, codec: Some(codec) })
     }
 
-    async fn store(&self, copies: Vec<(ItemKey, ItemCopy)>) -> Result<Healed, NodeError> {
-        let writes: Vec<_> =
-            copies.into_iter().map(|(key, copy)| self.healer.put(self.local, key, Ok(Some(copy)))).collect();
+    async fn store(&self, copies: Vec<Fetched>) -> Result<Healed, NodeError> {
+        let put = |copy: Fetched| async move {
+            match copy {
+                Fetched::Item(key, copy) => self.healer.put(self.local, key, Ok(Some(copy))).await,
+                Fetched::Fragment(fragment) => self.healer.put_fragment(self.local, fragment).await,
+            }
+        };
+        let writes: Vec<_> = copies.into_iter().map(put).collect();
         let (mut writes, mut healed) =
             (stream::iter(writes).buffer_unordered(CONCURRENT_WRITES), Healed::default());
         while let Some(written) = writes.next().await {
@@ -248,7 +266,7 @@ fn choose_guides(peers: &[Peer], mut remaining: Slices) -> Vec<Guide> {
 }
 
 /// Leaves out the items whose sources cannot all be read.
-async fn fetch(peers: &[Peer], tasks: Vec<Task>, turn: MutexGuard<'_, ()>) -> Vec<(ItemKey, ItemCopy)> {
+async fn fetch(peers: &[Peer], tasks: Vec<Task>, turn: MutexGuard<'_, ()>) -> Vec<Fetched> {
     let mut keys = vec![Vec::new(); peers.len()];
     tasks.iter().flat_map(|task| &task.sources).for_each(|(peer, key)| keys[*peer].push(key.clone()));
     let reads: Vec<_> = peers.iter().zip(keys).map(|(peer, keys)| read_all(&peer.replica, keys)).collect();
@@ -257,11 +275,10 @@ async fn fetch(peers: &[Peer], tasks: Vec<Task>, turn: MutexGuard<'_, ()>) -> Ve
     let complete = move |task: Task| {
         let mut copies: Vec<_> =
             task.sources.into_iter().map(|(peer, key)| (key, read[peer].next().flatten())).collect();
-        let copy = match (task.codec, &task.key) {
-            (Some(codec), ItemKey::Block(key)) => reconstruct(&codec, copies, key.fragment()?)?,
-            _ => copies.pop()?.1?,
-        };
-        Some((task.key, copy))
+        match (task.codec, task.key) {
+            (Some(codec), ItemKey::Block(key)) => reconstruct(&codec, copies, key).map(Fetched::Fragment),
+            (_, key) => Some(Fetched::Item(key, copies.pop()?.1?.copy)),
+        }
     };
     tokio::task::spawn_blocking(move || tasks.into_iter().filter_map(complete).collect())
         .await
@@ -269,24 +286,51 @@ async fn fetch(peers: &[Peer], tasks: Vec<Task>, turn: MutexGuard<'_, ()>) -> Ve
 }
 
 /// In the order of the keys. Ends early if the device fails.
-async fn read_all(replica: &Replica, keys: Vec<ItemKey>) -> Vec<Option<ItemCopy>> {
-    let mut copies = Vec::new();
-    while copies.len() < keys.len() {
-        match read_items(replica, &keys[copies.len()..keys.len().min(copies.len() + PAGE)]).await {
-            Ok(some) if !some.is_empty() => copies.extend(some.into_iter().map(|copy| copy.ok().flatten())),
+async fn read_all(replica: &Replica, keys: Vec<ItemKey>) -> Vec<Option<Source>> {
+    let mut sources = Vec::new();
+    while sources.len() < keys.len() {
+        match read_some(replica, &keys[sources.len()..keys.len().min(sources.len() + PAGE)]).await {
+            Ok(some) if !some.is_empty() => sources.extend(some),
             _ => break,
         }
     }
-    copies
+    sources
 }
 
-fn reconstruct(codec: &Codec, sources: Vec<(ItemKey, Option<ItemCopy>)>, wanted: usize) -> Option<ItemCopy> {
-    let (mut fragments, mut known) = (vec![None; codec.code().fragments()], None);
-    for source in sources {
-        let (ItemKey::Block(key), Some(ItemCopy::Block { info, data })) = source else { return None };
-        *fragments.get_mut(key.fragment()?)? = Some(data).filter(|data| blake3::hash(data) == info.digest);
-        known = Some(info);
+/// As many of the keys as fit into one response. The checksums are read afterwards, when they are cached.
+async fn read_some(replica: &Replica, keys: &[ItemKey]) -> Result<Vec<Option<Source>>, NodeError> {
+    let copies = read_items(replica, keys).await?;
+    let fragments: Vec<BlockKey> = keys.iter().take(copies.len()).filter_map(fragment_key).collect();
+    let mut checksums = Vec::new();
+    if !fragments.is_empty() {
+        checksums = yielding(|| replica.node.block_checksums(replica.device, fragments.clone())).await?;
     }
-    let data = codec.rebuild(&fragments, wanted).ok()?;
-    Some(ItemCopy::Block { info: BlockInfo { digest: blake3::hash(&data).into(), ..known? }, data })
+
+    let mut checksums = checksums.into_iter();
+    let sources = keys.iter().zip(copies).map(|(key, copy)| {
+        let checksums = fragment_key(key).and_then(|_| checksums.next().flatten());
+        Some(Source { copy: copy.ok().flatten()?, checksums })
+    });
+    Ok(sources.collect())
+}
+
+fn fragment_key(key: &ItemKey) -> Option<BlockKey> {
+    match key {
+        ItemKey::Block(key) => key.fragment().map(|_| *key),
+        _ => None,
+    }
+}
+
+/// `None` if a source or the result is wrong. The comparison that follows then tries the other fragments.
+fn reconstruct(codec: &Codec, sources: Vec<(ItemKey, Option<Source>)>, key: BlockKey) -> Option<Fragment> {
+    let checksums = sources.iter().find_map(|(_, source)| source.as_ref()?.checksums.clone());
+    let mut verified = Vec::new();
+    for (source_key, source) in sources {
+        let source_key = fragment_key(&source_key)?;
+        let ItemCopy::Block { info, data } = source?.copy else { return None };
+        verify(source_key, &info, &data, checksums.as_ref()).ok()?;
+        verified.push((source_key, info, data));
+    }
+    let (info, data) = rebuild(codec, verified, key, checksums.as_ref()).ok()?;
+    Some(Fragment { key, info, data, checksums })
 }

@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use kodiak_storage_api::{
-    BlockInfo, BlockKey, DirectoryKey, ITEMS_BYTES, Item, ItemCopy, ItemKey, NodeError, Place, Row,
-    ScanCursor, ScanPage, ScanQuery, Tree,
+    BlockChecksums, BlockInfo, BlockKey, DirectoryKey, ITEMS_BYTES, Item, ItemCopy, ItemKey, NodeError,
+    Place, Row, ScanCursor, ScanPage, ScanQuery, Tree,
 };
 use rocksdb::ReadOptions;
 
@@ -280,6 +280,24 @@ pub fn verified<M: serde::de::DeserializeOwned>(
     let data = bytes.slice(location.head_len()..);
     head.verify(0, &data).map_err(damaged)?;
     Ok((head.decode().map_err(damaged)?, data))
+}
+
+/// The checksums that are stored with fragments.
+pub fn block_checksums(device: &Device, keys: &[BlockKey]) -> Result<Vec<Option<BlockChecksums>>, NodeError> {
+    let applier = &device.shared.applier;
+    let checksums = |key: &BlockKey| {
+        // Compaction may move the record after the first lookup.
+        for _ in 0..2 {
+            let Some(entry) = applier.block(key)? else { break };
+            if let Ok((_, checksums)) =
+                applier.read_head(Kind::Block, &entry.location, |head| head.decode_fragment())
+            {
+                return Ok(checksums);
+            }
+        }
+        Ok(None)
+    };
+    keys.iter().map(checksums).collect()
 }
 
 /// What is known of blocks.

@@ -7,7 +7,7 @@ use http::{Method, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use kodiak_storage_api::remote::{
-    BULK_PATH, Chunks, Frame, FrameError, MAX_CALL, Received, Reply, Request, Response, collect_block,
+    BULK_PATH, Chunks, Frame, FrameError, MAX_CALL, Received, Reply, Response, collect_block,
 };
 use kodiak_storage_api::{NodeError, Share};
 use tokio::sync::OwnedSemaphorePermit;
@@ -96,8 +96,8 @@ impl Server {
     /// Reads a call, makes it, and says what came of it; or why it cannot be made.
     pub(super) async fn call(&self, caller: &Caller, received: Received) -> Result<Frame, String> {
         let name = caller.member(&self.party, &self.said)?;
-        let request = received.read(self.party.versions());
-        let request: Request = request.map_err(|error| format!("request from {name}: {error}"))?;
+        let request = received.read_request(self.party.versions());
+        let (request, suffix) = request.map_err(|error| format!("request from {name}: {error}"))?;
         self.party.hear(name, &request.head)?;
         // It is answered in the words in which it was asked.
         let version = received.version();
@@ -106,7 +106,7 @@ impl Server {
         // A call that is given up is dropped: what its device's writer has already is written all the same.
         let perform = async {
             let _gate = self.party.gate().enter(epoch).await?;
-            perform::perform(self, request, received.payload).await
+            perform::perform(self, request, suffix, received.payload).await
         };
         let performed = timeout(patience, perform).await;
         let late = || Err(NodeError::Unavailable("the caller's deadline was exceeded".into()));

@@ -1,10 +1,12 @@
 //! From a message to a method of the node.
 
+use std::ops::Range;
+
 use bytes::Bytes;
-use kodiak_storage_api::remote::{Call, FIRST_ROWS, MAX_ENTRIES, Reply, Request};
+use kodiak_storage_api::remote::{Call, FIRST_ROWS, MAX_ENTRIES, Reply, Request, Suffix};
 use kodiak_storage_api::{
-    BLOCK_SIZE, BlockWrite, DeviceIndex, ItemCopy, ItemKey, NodeError, ObjectKey, ObjectWrite, Promise,
-    StorageNode,
+    BLOCK_SIZE, BlockKey, BlockWrite, DeviceIndex, ItemCopy, ItemKey, NodeError, ObjectKey, ObjectWrite,
+    Promise, StorageNode,
 };
 
 use super::Server;
@@ -13,7 +15,12 @@ use super::Server;
 type Answer = Result<(Reply, Vec<Bytes>), NodeError>;
 
 /// Makes the call.
-pub(super) async fn perform(server: &Server, request: Request, payload: Vec<Bytes>) -> Answer {
+pub(super) async fn perform(
+    server: &Server,
+    request: Request,
+    suffix: Option<Suffix>,
+    payload: Vec<Bytes>,
+) -> Answer {
     let node = server.node.as_ref();
     let find = |name: &str| {
         let missing = || NodeError::Unavailable(format!("{} has no device {name}", server.party.name()));
@@ -40,10 +47,8 @@ pub(super) async fn perform(server: &Server, request: Request, payload: Vec<Byte
             say(node.prepare(device, key, ballot, origin).await, reply)
         }
         Call::ReadObject { key, data } => read_object(node, device, key, data).await,
-        Call::WriteBlock(block) => write_block(node, device, *block, payload).await,
-        Call::ReadBlock { key, range } => {
-            Ok((Reply::Bytes, vec![node.read_block(device, key, range).await?]))
-        }
+        Call::WriteBlock(block) => write_block(node, device, *block, suffix, payload).await,
+        Call::ReadBlock { key, range } => read_block(node, device, key, range, suffix).await,
         Call::DeleteBlocks { keys } => done(node.delete_blocks(device, keys).await),
         Call::WriteDirectory(write) => {
             say(node.write_directory(device, *write).await, |(info, created)| Reply::Changed(info, created))
@@ -73,6 +78,9 @@ pub(super) async fn perform(server: &Server, request: Request, payload: Vec<Byte
             say(node.scan(device, query).await, Reply::Scanned)
         }
         Call::ReadItems { keys } => read_items(node, device, keys).await,
+        Call::BlockInfos { keys } if matches!(suffix, Some(Suffix::BlockChecksums)) => {
+            Ok((Reply::Bytes, vec![encode(&node.block_checksums(device, keys).await?)?]))
+        }
         Call::BlockInfos { keys } if keys.is_empty() => note(node, device, &payload.concat()).await,
         Call::BlockInfos { keys } => say(node.block_infos(device, keys).await, Reply::BlockInfos),
         Call::Missing => say(node.missing(device).await, Reply::Missing),
@@ -94,8 +102,11 @@ async fn note(node: &dyn StorageNode, device: DeviceIndex, payload: &[u8]) -> An
     let Ok(note) = postcard::from_bytes(payload) else {
         return say(node.block_infos(device, Vec::new()).await, Reply::BlockInfos);
     };
-    let reply = postcard::to_stdvec(&node.note(device, note).await?);
-    Ok((Reply::Bytes, vec![reply.map_err(|error| NodeError::Unavailable(error.to_string()))?.into()]))
+    Ok((Reply::Bytes, vec![encode(&node.note(device, note).await?)?]))
+}
+
+fn encode(value: &impl serde::Serialize) -> Result<Bytes, NodeError> {
+    postcard::to_stdvec(value).map(Bytes::from).map_err(|error| NodeError::Unavailable(error.to_string()))
 }
 
 async fn read_object(node: &dyn StorageNode, device: DeviceIndex, key: ObjectKey, data: bool) -> Answer {
@@ -109,13 +120,31 @@ async fn write_block(
     node: &dyn StorageNode,
     device: DeviceIndex,
     mut block: BlockWrite,
+    suffix: Option<Suffix>,
     payload: Vec<Bytes>,
 ) -> Answer {
     if payload.iter().map(Bytes::len).sum::<usize>() > BLOCK_SIZE {
         return Err(NodeError::Unavailable(format!("block exceeds {BLOCK_SIZE} bytes")));
     }
     block.data = payload;
-    done(node.write_block(device, block).await)
+    match suffix {
+        Some(Suffix::WriteFragment(checksums)) => done(node.write_fragment(device, block, checksums).await),
+        _ => done(node.write_block(device, block).await),
+    }
+}
+
+async fn read_block(
+    node: &dyn StorageNode,
+    device: DeviceIndex,
+    key: BlockKey,
+    range: Range<u32>,
+    suffix: Option<Suffix>,
+) -> Answer {
+    if !matches!(suffix, Some(Suffix::ReadFragment)) {
+        return Ok((Reply::Bytes, vec![node.read_block(device, key, range).await?]));
+    }
+    let read = node.read_fragment(device, key, range).await?;
+    Ok((Reply::Bytes, vec![read.data, encode(&read.stored)?]))
 }
 
 async fn read_items(node: &dyn StorageNode, device: DeviceIndex, keys: Vec<ItemKey>) -> Answer {

@@ -55,7 +55,8 @@ impl Cluster {
         Cluster::build(count, replicas, Protection::Replicated)
     }
 
-    fn build(count: usize, replicas: usize, protection: Protection) -> Cluster {
+    /// `count` nodes, of which the first `replicas` are in the rings, with any protection.
+    pub fn build(count: usize, replicas: usize, protection: Protection) -> Cluster {
         let clock = Arc::new(Clock::system(1));
         let folders: Vec<_> = (0..count).map(|_| tempfile::tempdir().unwrap()).collect();
         let open = |folder: &tempfile::TempDir| Node::open(small(folder.path()), clock.clone()).unwrap();

@@ -4,6 +4,7 @@
 
 mod bad_sectors;
 mod caching;
+mod checksums;
 mod cluster;
 mod degraded;
 mod digests;

@@ -4,9 +4,10 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kodiak_storage_api::{
-    BUCKETS, BlockWrite, BucketSet, Digest, DirectoryChange, DirectoryWrite, Extent, Health, ItemCopy,
-    ItemKey, Layout, ListQuery, NodeError, Note, NoteReply, ObjectPath, ObjectWrite, Partitions, PolicyIndex,
-    Row, RowDurability, RowTarget, ScanQuery, Stamp, StorageNode, Timestamp, Tree, Version, Work, WorkKind,
+    BUCKETS, BlockChecksums, BlockWrite, BucketSet, Digest, DirectoryChange, DirectoryWrite, Extent, Health,
+    ItemCopy, ItemKey, Layout, ListQuery, NodeError, Note, NoteReply, ObjectPath, ObjectWrite, Partitions,
+    PolicyIndex, Row, RowDurability, RowTarget, ScanQuery, Stamp, StorageNode, StoredFragment, Timestamp,
+    Tree, Version, Work, WorkKind,
 };
 
 use crate::machine::{Machines, ask};
@@ -105,6 +106,29 @@ async fn blocks_travel_whole_and_in_ranges() {
     assert!(matches!(outside, Err(NodeError::Unavailable(_) | NodeError::Corrupt(_))), "{outside:?}");
     remote.delete_blocks(device, vec![block(1), block(77)]).await.expect("deleted");
     assert_eq!(remote.read_block(device, block(1), 0..1).await, Err(NodeError::NoBlock));
+}
+
+#[tokio::test]
+async fn checksums_travel_with_a_fragment() {
+    let machines = Machines::start().await;
+    let remote = &machines.remote;
+    let device = remote.device("d1").expect("a name");
+    let keys = [0, 1, 2].map(|fragment| block(1).of_fragment(fragment));
+    let checksums = BlockChecksums::new(block(1), "2+1".parse().expect("a code"), [[4; 32]; 3]);
+    let owner = ObjectPath::new("a", "c", "big");
+    let write =
+        |key| BlockWrite { key, owner: owner.clone(), digest: [4; 32], data: vec!["fragment".into()] };
+    remote.write_fragment(device, write(keys[0]), checksums.clone()).await.expect("written");
+    remote.write_block(device, write(keys[1])).await.expect("written");
+
+    let found = remote.block_checksums(device, keys.to_vec()).await.expect("a reply");
+    assert_eq!(found, [Some(checksums), None, None]);
+    for (key, checksums) in keys.into_iter().zip(found).take(2) {
+        let read = remote.read_fragment(device, key, 1..4).await.expect("read");
+        assert_eq!(read.data, "rag");
+        assert_eq!(read.stored, Some(StoredFragment::new(8, [4; 32], checksums)));
+        assert_eq!(remote.read_block(device, key, 1..4).await.expect("read"), "rag");
+    }
 }
 
 #[tokio::test]

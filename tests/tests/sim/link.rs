@@ -106,6 +106,10 @@ macro_rules! send_with_mistakes {
         let block = $link.world.before_block_write($block).await;
         send!($link, write_block($device, block))
     }};
+    ($link:ident, write_fragment($device:ident, $fragment:ident, $checksums:ident)) => {{
+        let fragment = $link.world.before_block_write($fragment).await;
+        send!($link, write_fragment($device, fragment, $checksums))
+    }};
     ($link:ident, $method:ident($($argument:ident),*)) => {
         send!($link, $method($($argument),*))
     };

@@ -22,7 +22,7 @@ pub(super) fn has_digest_etag(headers: &HeaderMap, etag: &str) -> bool {
 }
 
 /// `None` if the description has no such digest, or lacks the sizes of the parts that it needs.
-pub(super) fn digest(description: &Description, check: Check) -> Option<Box<dyn Digest>> {
+pub(crate) fn digest(description: &Description, check: Check) -> Option<Box<dyn Digest>> {
     let digest = match check {
         Check::Etag => of_etag(description)?,
         Check::Checksum => of_checksum(description)?,

@@ -6,7 +6,7 @@
 mod acl;
 mod bucket;
 mod client;
-mod digest;
+pub(super) mod digest;
 mod download;
 mod encryption;
 mod limits;

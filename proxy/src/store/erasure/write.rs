@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kodiak_storage_api::fair::{FairSemaphore, Flow};
-use kodiak_storage_api::{BlockWrite, Health, NodeError, ObjectPath, Replica, Tree};
+use kodiak_storage_api::{BlockChecksums, BlockWrite, Health, NodeError, ObjectPath, Replica, Tree};
 use tokio::time::timeout;
 
 use super::Fragments;
@@ -93,10 +93,14 @@ impl Fragments {
     async fn place(&self, writes: &[BlockWrite]) -> Result<Vec<Slot>, StoreError> {
         let slot = |primary: &Replica| Slot { attempts: vec![primary.clone()], ..Slot::default() };
         let (mut slots, mut spares): (Vec<Slot>, _) = (self.replicas.iter().map(slot).collect(), None);
+        let checksums = self.checksums_of(writes);
         let send = |(fragment, device): (usize, Replica)| {
             // A task, so that a straggler still gets its fragment.
-            let task =
-                tokio::spawn(Timer::write(&device).time(store(device.clone(), writes[fragment].clone())));
+            let task = tokio::spawn(Timer::write(&device).time(store(
+                device.clone(),
+                writes[fragment].clone(),
+                checksums.clone(),
+            )));
             async move {
                 (
                     fragment,
@@ -196,6 +200,11 @@ impl Fragments {
             .map_err(|error| StoreError::Unavailable(error.to_string()))?
     }
 
+    /// What is stored with each of the fragments that [`Fragments::encode`] has returned.
+    pub(in crate::store) fn checksums_of(&self, writes: &[BlockWrite]) -> BlockChecksums {
+        BlockChecksums::new(self.key, self.codec.code(), writes.iter().map(|write| write.digest))
+    }
+
     /// The handoffs that may take a fragment.
     fn spares(&self) -> Vec<Replica> {
         let seats = self.map.write_seats(Tree::Blocks(self.key.policy), self.key.place).into_iter().flatten();
@@ -239,9 +248,13 @@ impl Fragments {
 }
 
 /// Tries twice, so that one broken connection does not pass for a failed device.
-async fn store(Replica { node, device }: Replica, write: BlockWrite) -> Result<(), NodeError> {
-    match node.write_block(device, write.clone()).await {
-        Err(NodeError::Unavailable(_)) => node.write_block(device, write).await,
+async fn store(
+    Replica { node, device }: Replica,
+    write: BlockWrite,
+    checksums: BlockChecksums,
+) -> Result<(), NodeError> {
+    match node.write_fragment(device, write.clone(), checksums.clone()).await {
+        Err(NodeError::Unavailable(_)) => node.write_fragment(device, write, checksums).await,
         written => written,
     }
 }

@@ -1,8 +1,9 @@
-//! Finds lost and damaged objects. It quarantines damaged copies, and changes nothing else.
+//! Finds lost and damaged objects. It quarantines damaged copies, deletes fragments that are proven wrong, and changes nothing else.
 //!
 //! Names come from the listings, because a lost record has no name. An object counts as lost only if every device
 //! that could hold the missing part has responded.
 
+mod decoding;
 mod object;
 
 use std::collections::HashSet;

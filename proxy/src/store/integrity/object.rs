@@ -7,7 +7,29 @@ use kodiak_storage_api::{
 };
 
 use super::Finding;
+use super::decoding::Decoding;
 use crate::store::{KeyError, Store, StoreError};
+
+const CONTRADICTION: &str =
+    "its fragments contradict each other, so a read can return wrong bytes. Upload it again";
+
+/// Which of the two looks at an object this is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Look {
+    First,
+    /// It may remove the cause of the finding, which is reported all the same.
+    Second,
+}
+
+/// The condition of a block, from the best to the worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Condition {
+    Intact,
+    Damaged,
+    /// A fragment is wrong, and nothing says which.
+    Contradictory,
+    Lost,
+}
 
 /// What the devices say about the copies of a record or a block.
 #[derive(Default)]
@@ -41,8 +63,8 @@ impl Store {
         path: &ObjectPath,
         reads_data: bool,
     ) -> Result<Option<Finding>, StoreError> {
-        match self.inspect_once(path, reads_data).await? {
-            Some(_) => self.inspect_once(path, reads_data).await,
+        match self.inspect_once(path, reads_data, Look::First).await? {
+            Some(_) => self.inspect_once(path, reads_data, Look::Second).await,
             None => Ok(None),
         }
     }
@@ -71,7 +93,12 @@ impl Store {
             || self.missing_key(record).await?.is_some() && !self.has_listing_entry(path).await?)
     }
 
-    async fn inspect_once(&self, path: &ObjectPath, reads_data: bool) -> Result<Option<Finding>, StoreError> {
+    async fn inspect_once(
+        &self,
+        path: &ObjectPath,
+        reads_data: bool,
+        look: Look,
+    ) -> Result<Option<Finding>, StoreError> {
         let (copies, newest) = self.record_copies(path, reads_data).await?;
         let lost = |reason: &str| Ok(Some(Finding::new(path, true, reason)));
         if copies.are_fewer_than(1)? {
@@ -91,21 +118,47 @@ impl Store {
         }
         let extents = if let Layout::Extents(extents) = &record.layout { &extents[..] } else { &[] };
         let policy = record.block_policy().unwrap_or(policy);
-        let needed = self.map().codec(policy)?.map_or(1, |codec| codec.code().data());
-        let mut is_damaged = copies.is_damaged;
+        let mut worst = if copies.is_damaged { Condition::Damaged } else { Condition::Intact };
         for extent in extents {
             for index in 0..extent.blocks() {
                 let key = self.map().block(policy, extent.data, index)?;
-                let copies = self.block_copies(key, needed, reads_data).await?;
-                if copies.are_fewer_than(needed)? {
+                worst = worst
+                    .max(self.inspect_block(path, (key, extent.block_len(index)), reads_data, look).await?);
+                if worst == Condition::Lost {
                     let now = self.record_copies(path, false).await?.1;
                     let is_replaced = now.is_none_or(|(_, now)| now.stamp.origin != stored.stamp.origin);
                     return if is_replaced { Ok(None) } else { lost("part of its data is gone or damaged") };
                 }
-                is_damaged |= copies.is_damaged;
             }
         }
-        Ok(is_damaged.then(|| Finding::new(path, false, "a copy is damaged")))
+        let reason = if worst == Condition::Contradictory { CONTRADICTION } else { "a copy is damaged" };
+        Ok((worst != Condition::Intact).then(|| Finding::new(path, false, reason)))
+    }
+
+    async fn inspect_block(
+        &self,
+        path: &ObjectPath,
+        (key, len): (BlockKey, usize),
+        reads_data: bool,
+        look: Look,
+    ) -> Result<Condition, StoreError> {
+        let fragments = self.fragments(path, key, len)?;
+        let mut needed = fragments.as_ref().map_or(1, |fragments| fragments.codec.code().data());
+        let mut decoding = None;
+        if let Some(fragments) = fragments.filter(|_| reads_data) {
+            needed = decoding.insert(Decoding::new(&fragments).await).needed();
+        }
+
+        let copies = self.block_copies(key, needed, reads_data, decoding.as_mut()).await?;
+        if copies.are_fewer_than(needed)? {
+            return Ok(Condition::Lost);
+        }
+        match decoding {
+            Some(decoding) if !decoding.is_consistent() => return Ok(Condition::Contradictory),
+            Some(decoding) if look == Look::Second => decoding.delete_wrong().await,
+            _ => {}
+        }
+        Ok(if copies.is_damaged { Condition::Damaged } else { Condition::Intact })
     }
 
     pub(in crate::store) async fn has_listing_entry(&self, path: &ObjectPath) -> Result<bool, StoreError> {
@@ -148,10 +201,18 @@ impl Store {
         Ok((copies, versions.into_iter().max_by_key(|(_, stored)| stored.stamp.ballot)))
     }
 
-    async fn block_copies(&self, key: BlockKey, needed: usize, data: bool) -> Result<Copies, StoreError> {
+    async fn block_copies(
+        &self,
+        key: BlockKey,
+        needed: usize,
+        data: bool,
+        mut decoding: Option<&mut Decoding>,
+    ) -> Result<Copies, StoreError> {
         let (mut copies, mut absent) = (Copies::default(), Vec::new());
         for (replica, key) in self.copies(key)? {
-            if copies.add(probe(&replica, key, data).await).is_none() && !absent.contains(&key) {
+            if copies.add(probe(&replica, key, data, decoding.as_deref_mut()).await).is_none()
+                && !absent.contains(&key)
+            {
                 absent.push(key);
             }
         }
@@ -159,7 +220,9 @@ impl Store {
         let devices: Vec<&Replica> = map.devices(Tree::Blocks(key.policy))?.collect();
         for key in absent {
             for device in &devices {
-                if copies.intact >= needed || copies.add(probe(device, key, data).await).is_some() {
+                if copies.intact >= needed
+                    || copies.add(probe(device, key, data, decoding.as_deref_mut()).await).is_some()
+                {
                     break;
                 }
             }
@@ -168,15 +231,26 @@ impl Store {
     }
 }
 
-async fn probe(replica: &Replica, key: BlockKey, data: bool) -> Result<Option<()>, NodeError> {
+async fn probe(
+    replica: &Replica,
+    key: BlockKey,
+    data: bool,
+    decoding: Option<&mut Decoding>,
+) -> Result<Option<()>, NodeError> {
     let info = replica.node.block_infos(replica.device, vec![key]).await?.pop().flatten();
-    if info.is_none() || data {
+    let len = info.map(|info| info.len);
+    if len.is_none() || data {
         // A read also tells a quarantined block from one that is absent.
-        let read = replica.node.read_block(replica.device, key, 0..info.map_or(1, |info| info.len)).await;
+        let read = replica.node.read_block(replica.device, key, 0..len.unwrap_or(1)).await;
         if matches!(read, Err(NodeError::Corrupt(_))) {
             quarantine(replica, ItemKey::Block(key)).await;
         }
-        read?;
+        let bytes = read?;
+        if let Some(decoding) = decoding {
+            // Without its length only one byte was read. The fragment has just arrived, or is still on another device.
+            len.ok_or_else(|| NodeError::Unavailable("a fragment is being moved".into()))?;
+            decoding.add(replica, key, bytes)?;
+        }
     }
     Ok(Some(()))
 }

@@ -12,7 +12,8 @@ use futures_util::future::{join_all, ready};
 use futures_util::{StreamExt, stream};
 use kodiak_storage_api::jobs::{Pace, yielding};
 use kodiak_storage_api::{
-    BLOCK_SIZE, BlockKey, BlockWrite, DataId, Extent, NodeError, ObjectPath, PolicyIndex, Replica, Tree,
+    BLOCK_SIZE, BlockChecksums, BlockKey, BlockWrite, DataId, Extent, NodeError, ObjectPath, PolicyIndex,
+    Replica, Tree,
 };
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -73,6 +74,16 @@ pub(super) struct CopiedBlocks {
     since: Instant,
     /// The blocks whose write has begun.
     begun: Mutex<Vec<Extent>>,
+    /// Whether a block was decoded without checksums.
+    pub(super) needs_digest: bool,
+}
+
+/// Whether a block that was read is known to be the one that was uploaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Content {
+    Verified,
+    /// It was decoded from the fragments of an earlier release.
+    Unverified,
 }
 
 impl CopiedBlocks {
@@ -121,12 +132,16 @@ impl Store {
         to: PolicyIndex,
         throttle: &Throttle,
     ) -> Result<CopiedBlocks, StoreError> {
-        let copy = CopiedBlocks {
+        // The first ID gets the mark of checksums. So do the others, unless an earlier release has chosen them.
+        let first = source.extents.first().map_or(DataId([0; 16]), |extent| extent.data);
+        let new_id = DataId(self.random_id()).with_checksums();
+        let mut copy = CopiedBlocks {
             store: self.clone(),
             policy: to,
-            mask: IdMask(self.random_id()),
+            mask: IdMask(IdMask(first.0).id(new_id).0),
             since: Instant::now(),
             begun: Mutex::default(),
+            needs_digest: false,
         };
         let owner = garbage::stored_owner(source.record, source.record_policy, to);
         let size = source.extents.iter().map(|extent| extent.len).sum();
@@ -150,7 +165,11 @@ impl Store {
         let blocks = stream::iter(blocks_of(source.extents.to_vec()));
         let blocks = blocks.take_while(|_| ready(!has_failed.load(Ordering::Relaxed)));
         let copied = blocks.map(copy_block).buffer_unordered(BLOCKS_AT_ONCE);
-        copied.fold(Ok(()), |first: Result<(), StoreError>, next| ready(first.and(next))).await?;
+        let add = |so_far: Result<bool, StoreError>, next: Result<Content, StoreError>| {
+            ready(so_far.and_then(|so_far| Ok(next? == Content::Unverified || so_far)))
+        };
+        let needs_digest = copied.fold(Ok(false), add).await?;
+        copy.needs_digest = needs_digest;
         Ok(copy)
     }
 
@@ -160,49 +179,80 @@ impl Store {
         piece: Piece,
         owner: &ObjectPath,
         (to, data): (PolicyIndex, DataId),
-    ) -> Result<(), StoreError> {
+    ) -> Result<Content, StoreError> {
         let len = piece.block_len;
         let block = piece.block;
         let _memory = self.moves.memory.acquire_many(len as u32).await;
-        let content = self.read_piece(source.record, source.policy, piece).await?;
+        let (content, state) = self.read_source(source, piece).await?;
         if content.len() != len {
             return Err(StoreError::Corrupt(format!("block {block} has {} of {len} bytes", content.len())));
         }
 
         self.by_newest_map(|| async {
             let key = self.map().block(to, data, block)?;
-            let writes = self.writes_of(owner, key, content.clone()).await?;
-            let stores: Vec<_> =
-                writes.iter().map(|(replica, write)| self.store_verified(replica, write)).collect();
-            join_all(stores).await.into_iter().collect()
+            let (writes, checksums) = self.writes_of(owner, key, content.clone()).await?;
+            let stores: Vec<_> = writes
+                .iter()
+                .map(|(replica, write)| self.store_verified(replica, write, checksums.as_ref()))
+                .collect();
+            join_all(stores).await.into_iter().collect::<Result<(), StoreError>>()
         })
-        .await
+        .await?;
+        Ok(state)
     }
 
-    /// What each primary of a block must store.
+    /// Reads a whole block. Unlike a download, it hashes the fragments, because the copy outlives them.
+    async fn read_source(&self, source: &Source<'_>, piece: Piece) -> Result<(Bytes, Content), StoreError> {
+        let read = || async {
+            let key = self.map().block(source.policy, piece.data, piece.block)?;
+            let Some(fragments) = self.fragments(source.record, key, piece.block_len)? else {
+                return Ok((
+                    self.read_copy(source.record, key, piece.range.clone()).await?,
+                    Content::Verified,
+                ));
+            };
+            match fragments.read_verified().await? {
+                Some(block) => Ok((block, Content::Verified)),
+                None => Ok((fragments.read(piece.range.clone()).await?, Content::Unverified)),
+            }
+        };
+        self.by_newest_map(read).await.map_err(|error| error.about(source.record))
+    }
+
+    /// What each primary of a block must store, and the checksums that go with fragments.
     async fn writes_of(
         &self,
         owner: &ObjectPath,
         key: BlockKey,
         content: Bytes,
-    ) -> Result<Vec<(Replica, BlockWrite)>, StoreError> {
+    ) -> Result<(Vec<(Replica, BlockWrite)>, Option<BlockChecksums>), StoreError> {
         if let Some(fragments) = self.fragments(owner, key, content.len())? {
             fragments.require_devices()?;
             let writes = fragments.encode(owner.clone(), content, &self.encoders).await?;
-            return Ok(fragments.replicas.into_iter().zip(writes).collect());
+            let checksums = fragments.checksums_of(&writes);
+            return Ok((fragments.replicas.into_iter().zip(writes).collect(), Some(checksums)));
         }
 
         let digest = *blake3::hash(&content).as_bytes();
         let write = BlockWrite { key, owner: owner.clone(), digest, data: vec![content] };
         let replicas = self.map().block_replicas(key.policy, key.place)?;
-        Ok(replicas.into_iter().map(|replica| (replica, write.clone())).collect())
+        Ok((replicas.into_iter().map(|replica| (replica, write.clone())).collect(), None))
     }
 
-    async fn store_verified(&self, replica: &Replica, write: &BlockWrite) -> Result<(), StoreError> {
+    async fn store_verified(
+        &self,
+        replica: &Replica,
+        write: &BlockWrite,
+        checksums: Option<&BlockChecksums>,
+    ) -> Result<(), StoreError> {
         let Replica { node, device } = replica;
         let sent = write.data.first().cloned().unwrap_or_default();
         let verify = async {
-            yielding(|| node.write_block(*device, write.clone())).await?;
+            yielding(|| match checksums {
+                Some(checksums) => node.write_fragment(*device, write.clone(), checksums.clone()),
+                None => node.write_block(*device, write.clone()),
+            })
+            .await?;
             let stored = yielding(|| node.read_block(*device, write.key, 0..sent.len() as u32)).await?;
             if stored == sent { Ok(()) } else { Err(NodeError::Corrupt("it returned other bytes".into())) }
         };

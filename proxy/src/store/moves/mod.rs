@@ -1,9 +1,10 @@
 //! Moves the blocks of objects between storage policies. Records stay in their bucket's policy.
 //!
 //! `location` says where a record's blocks are. `object` moves one version, with the blocks that `copy` has written and
-//! verified. `job` and `worker` move a whole bucket, and `report` describes that. `docs/design/moves.md` has the argument.
+//! verified, and that `digest` checks if the source has no checksums. `job` and `worker` move a whole bucket, and `report` describes that. `docs/design/moves.md` has the argument.
 
 mod copy;
+mod digest;
 mod job;
 mod location;
 mod object;

@@ -202,6 +202,12 @@ impl Store {
             if is_encrypted(&source) {
                 location.mask = old.mask.then(copied.mask);
             }
+            if copied.needs_digest {
+                let layout = Layout::Extents(copied.mask.extents(extents));
+                let mut record = ObjectRecord { layout, ..source.clone() };
+                location.write(&mut record.listing);
+                self.check_digest((&path, policy), record).await?;
+            }
         }
         Ok(Relocation { path, policy, source, location, copy })
     }

@@ -6,6 +6,7 @@ mod hooks;
 mod import;
 mod incoming;
 mod job;
+mod own_digest;
 mod pass;
 mod remote;
 mod replication;
@@ -22,6 +23,7 @@ pub(crate) use import::{Drive, Import, ImportRequest, Unlisted, UnlistedVersion,
 pub(super) use import::{Importer, is_stub, may_be_imported};
 pub(crate) use incoming::original_time;
 pub(super) use incoming::{Incoming, ORIGIN, REPLICA, forget_origin};
+pub(super) use own_digest::own_digest;
 pub(crate) use remote::{
     Address, Attached, Content, Listed, RemoteBucket, RemotePage, RemoteQuery, Remotes, TransferError,
 };

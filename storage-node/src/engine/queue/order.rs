@@ -48,7 +48,7 @@ impl Queued {
             |path: &ObjectPath| Flow::of_bucket(path.account(), path.container(), bytes > BULK_BYTES);
         let (flow, overhead) = match &request {
             Request::Object(write, _) => (of_path(&write.path), RECORD_COST),
-            Request::Block(block, _) => (of_path(&block.owner), RECORD_COST),
+            Request::Block(block, ..) => (of_path(&block.owner), RECORD_COST),
             Request::Directory(write, _) => {
                 let (account, container) = write.name.split_once('/').unwrap_or((&write.name, ""));
                 (Flow::of_bucket(account, container, false), RECORD_COST)

@@ -15,7 +15,7 @@ fn key(index: u32) -> BlockKey {
 fn write(account: &str, bucket: &str, index: u32, len: usize) -> Request {
     let owner = ObjectPath::new(account, bucket, "o");
     let block = BlockWrite { key: key(index), owner, digest: [0; 32], data: vec![vec![0; len].into()] };
-    Request::Block(Box::new(block), oneshot::channel().0)
+    Request::Block(Box::new(block), None, oneshot::channel().0)
 }
 
 fn delete(indexes: &[u32]) -> Request {
@@ -31,7 +31,7 @@ fn compaction_move() -> Request {
 
 fn label(request: Request) -> String {
     match request {
-        Request::Block(block, _) => format!("{} {}", block.owner.container(), block.key.index),
+        Request::Block(block, ..) => format!("{} {}", block.owner.container(), block.key.index),
         Request::Move(..) => "move".into(),
         _ => "delete".into(),
     }

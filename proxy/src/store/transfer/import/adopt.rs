@@ -22,7 +22,7 @@ use crate::store::{
 /// The source's [`Description::fingerprint`] when the record was imported. Missing if the source would not tell.
 pub(super) const FINGERPRINT: &str = "x-object-sysmeta-transfer-fingerprint";
 /// The name of the check that the content passed while it was copied.
-pub(super) const CHECKED: &str = "x-object-sysmeta-transfer-checked";
+pub(in crate::store::transfer) const CHECKED: &str = "x-object-sysmeta-transfer-checked";
 const MAX_VERSIONS: usize = 100_000;
 const MAX_KEY: usize = 1024;
 const ATTEMPTS: u32 = 16;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use kodiak_storage_api::{Directory, ListQuery, ObjectPath};
 use serde::{Deserialize, Serialize};
 
+pub(super) use adopt::CHECKED;
 pub(in crate::store) use adopt::may_be_imported;
 pub(super) use run::run;
 pub(crate) use scans::Drive;
