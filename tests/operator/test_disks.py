@@ -180,7 +180,8 @@ def test_a_disk_that_fills_during_its_backfill_can_be_removed(new_node, root, re
     node = new_node().up("--replicas", replicas, "--devices", replicas)
     objects = fill(node, count=200)
     with small_disk(root / "small", "30m") as small:
-        assert "too full" in node.cli("device", "replace", "d1", small, check=False).stderr
+        assert "would not fit" in node.cli("device", "replace", "d1", small, check=False).stderr
+        assert "too full" in node.cli("device", "remove", "d1", "--no-space-check", check=False).stderr
         wait_until("status says why", lambda: "too full" in advice(node))
         node.cli("device", "add", "large", root / "large")
         node.cli("device", "remove", f"d{replicas + 1}")

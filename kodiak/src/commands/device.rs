@@ -25,6 +25,7 @@ use kodiak_storage_node::DeviceSettings;
 
 use crate::commands::cluster::watch::wait_for_cluster;
 use crate::commands::node::watch_hint;
+use crate::commands::space::SpaceCheck;
 
 const ADD: &str = "Example: kodiak device add d5 /disks/e --data /srv/kodiak
 Run this on the node that has the device. Data moves to it in the background, and is served meanwhile.";
@@ -105,6 +106,8 @@ pub struct Remove {
     /// Remove the disk even if it may hold the only copy of some data.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    space: SpaceCheck,
 }
 
 /// See [`DeviceCommand::Replace`].
@@ -129,6 +132,8 @@ pub struct SetWeight {
     /// Node that has the device. Default: this node.
     #[arg(long)]
     node: Option<String>,
+    #[command(flatten)]
+    space: SpaceCheck,
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -365,7 +370,9 @@ fn replace(Replace { device: Named { name, data }, path, force }: Replace) -> Re
             if settings.cluster.folder.is_some() {
                 wait_for_cluster(&folder)?;
             }
-            return remove(Remove { device: Named { name, data: Some(folder) }, force: false });
+            let device = Named { name: name.clone(), data: Some(folder) };
+            return remove(Remove { device, force: false, space: SpaceCheck::default() })
+                .with_context(|| format!("added the new disk, but `kodiak device remove {name}` failed"));
         }
     }
     say!("Replaced {name}. Keep the old disk until the backfill is complete.\n{}", watch_hint(&folder));
@@ -408,11 +415,12 @@ fn remove_from_map(folder: &Path, operator: &mut Operator, device: &str) -> Resu
 }
 
 fn remove(arguments: Remove) -> Result<()> {
-    let Remove { device: Named { name, data }, force } = arguments;
+    let Remove { device: Named { name, data }, force, space } = arguments;
     let folder = folder(data);
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     let removal = DeviceChange::Remove { name: name.clone(), force };
     let Some(home) = &settings.cluster.folder else {
+        space.before_drain(&folder, &settings, &name)?;
         if change_running(&folder, &settings, removal)? {
             say!("Removed {name}. Its disk can be unmounted.");
             return Ok(());
@@ -434,6 +442,11 @@ fn remove(arguments: Remove) -> Result<()> {
     }
     // A device that is only in the configuration was never started, or its removal was interrupted.
     if in_map || !settings.storage.devices.iter().any(|device| device.name == name) {
+        // The same data moves as in a drain, which is possible even for an only replica.
+        space.before_change(
+            &folder,
+            &Change::SetWeight { node: node.clone(), device: name.clone(), weight: 0 },
+        )?;
         remove_from_map(&folder, &mut operator, &name)?;
     }
     store_map(&folder, &Home::new(home), &node, operator.map())?;
@@ -480,11 +493,9 @@ fn set_weight(arguments: SetWeight) -> Result<()> {
     let mut operator = Operator::open(&folder)?;
     let node = arguments.node.unwrap_or_else(|| operator.node.clone());
     let device = arguments.name;
-    operator.change(Change::SetWeight {
-        node,
-        device: device.clone(),
-        weight: (weight * 1000.0).round() as u64,
-    })?;
+    let change = Change::SetWeight { node, device: device.clone(), weight: (weight * 1000.0).round() as u64 };
+    arguments.space.before_change(&folder, &change)?;
+    operator.change(change)?;
     say!("Map {}: {device} now has weight {weight}.", operator.map().epoch);
     say!("{}", watch_hint(&folder));
     Ok(())

@@ -34,6 +34,7 @@ pub mod replication;
 pub mod ring;
 pub mod run;
 pub mod server;
+mod space;
 pub mod ssh;
 pub mod status;
 pub mod up;

@@ -16,6 +16,8 @@ use kodiak_node::object_plane::last_copy::{Departure, FORCE};
 use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
 
+use super::space::SpaceCheck;
+
 const DRAIN: &str = "Example: kodiak node drain n2 --data /srv/kodiak
 Sets the weight of the node's devices to 0. When `kodiak cluster watch` has finished,
 run `kodiak node remove n2`.";
@@ -53,6 +55,8 @@ pub enum NodeCommand {
 pub struct Named {
     /// Node name.
     name: String,
+    #[command(flatten)]
+    space: SpaceCheck,
     /// Data directory of the local node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -78,6 +82,8 @@ pub struct Replace {
     /// Give up a node that is down even if it may hold the only copy of some data.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    space: SpaceCheck,
     /// Data directory of the local node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -91,26 +97,29 @@ pub fn run(command: NodeCommand) -> Result<()> {
         }
         _ => None,
     };
-    let (change, name, data) = match command {
+    let (change, name, space, data) = match command {
         NodeCommand::MayStop(arguments) => return may_stop::run(arguments),
         NodeCommand::Abandon(arguments) => return abandon::run(arguments),
-        NodeCommand::Drain(Named { name, data }) => (Change::Drain { name: name.clone() }, name, data),
-        NodeCommand::Remove(Remove { node: Named { name, data }, force }) => {
-            (Change::Remove { name: name.clone(), force }, name, data)
+        NodeCommand::Drain(Named { name, space, data }) => {
+            (Change::Drain { name: name.clone() }, name, space, data)
         }
-        NodeCommand::Replace(Replace { old, new, force, data }) => {
+        NodeCommand::Remove(Remove { node: Named { name, space, data }, force }) => {
+            (Change::Remove { name: name.clone(), force }, name, space, data)
+        }
+        NodeCommand::Replace(Replace { old, new, force, space, data }) => {
             let folder = data.clone().unwrap_or_else(data::default_folder);
             let change = match force {
                 true if old == new => Change::vacate(&old),
                 true => Change::Replace { old, new: new.clone() },
                 false => checked_replacement(&folder, &old, &new)?,
             };
-            (change, new, data)
+            (change, new, space, data)
         }
     };
 
     let folder = data.unwrap_or_else(data::default_folder);
     let mut operator = Operator::open(&folder)?;
+    space.before_change(&folder, &change)?;
     UnlistedLoss::record_with(unlisted_loss(&folder, &change)?, || operator.change(change))?;
     let map = operator.map();
     let held = change::partitions_of(map, &name)?;

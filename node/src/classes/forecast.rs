@@ -1,4 +1,4 @@
-//! Computes the rings that a change of classes or replicas leads to, with the code that later makes the moves.
+//! Computes the rings that a change of layout leads to, with the code that later makes the moves.
 
 use anyhow::{Result, ensure};
 use kodiak_cluster::change::{self, ClassChange, Standings};
@@ -48,13 +48,32 @@ fn settled(mut last: ClusterMap) -> Result<ClusterMap> {
     Ok(last)
 }
 
+pub(super) fn after_settling(settings: &Settings, map: &ClusterMap) -> Result<Placement> {
+    Ok(settled(map.clone())?.placement(placement::key(settings)?)?)
+}
+
 fn of_standalone(settings: &Settings, change: &ClassChange) -> Result<Placement> {
+    edited(settings, |position, file| {
+        file.set_classes(position, change)?;
+        while file.step(&[])? {}
+        Ok(())
+    })
+}
+
+pub(super) fn after_drain(settings: &Settings, device: &str) -> Result<Placement> {
+    edited(settings, |_, file| {
+        while file.drain(device)? {}
+        Ok(())
+    })
+}
+
+/// The rings of a standalone node after `edit`, which gets each file with its position. Saves nothing.
+fn edited(settings: &Settings, edit: impl Fn(usize, &mut RingFile) -> Result<()>) -> Result<Placement> {
     let mut placement = placement::placement(settings)?;
     let policies = placement.objects.iter_mut().map(|policy| &mut policy.ring);
     let rings = [&mut placement.accounts, &mut placement.containers].into_iter().chain(policies);
     for (position, (mut file, ring)) in ring_files::load(settings)?.into_iter().zip(rings).enumerate() {
-        file.set_classes(position, change)?;
-        while file.step(&[])? {}
+        edit(position, &mut file)?;
         *ring = file.ring.ring()?;
     }
     Ok(placement)
@@ -73,15 +92,17 @@ pub(super) fn after_raise(
     if let Some(count) = raise.replica_count(current) {
         next = count.apply(&next)?.unwrap_or(next);
     }
-    Ok(settled(next)?.placement(placement::key(settings)?)?)
+    after_settling(settings, &next)
 }
 
 fn standalone_after_raise(settings: &Settings, mut placement: Placement, raise: &Raise) -> Result<Placement> {
     let files = ring_files::load(settings)?;
     let replicas = usize::from(raise.replicas);
     let grown = |position: usize, ring: RingBuilder| {
+        // The change itself refuses a ring with too few devices, and says why.
+        let possible = replicas.min(ring.usable_devices().count());
         let mut file = RingFile { path: files[position].path.clone(), ring };
-        while file.grow(replicas)? {}
+        while file.grow(possible)? {}
         anyhow::Ok(file.ring.ring()?)
     };
     let grown_file = |position: usize| grown(position, files[position].ring.clone());

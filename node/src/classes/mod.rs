@@ -1,4 +1,4 @@
-//! Device classes: which one a disk has, and whether a change of them is safe.
+//! Device classes: which one a disk has, and whether a change of them or of the rings is safe.
 
 mod forecast;
 pub mod proposed;

@@ -1,15 +1,15 @@
-//! Refuses a change of classes that would not fit, or after which the store would survive less.
+//! Refuses a change of layout that would not fit, or after which the store would survive less.
 
 pub mod raise;
+mod space;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use bytesize::ByteSize;
-use kodiak_cluster::ClusterMap;
-use kodiak_cluster::change::ClassChange;
+use kodiak_cluster::change::{self, ClassChange};
+use kodiak_cluster::{Change, ClusterMap};
 use kodiak_ring::{Device, PolicyIndex};
 use kodiak_storage_api::{Placement, Tree};
 use serde::{Deserialize, Serialize};
@@ -27,10 +27,7 @@ use crate::operator::Operator;
 use crate::query::Query;
 use crate::report::Report;
 
-/// The estimate of the data is raised by one part in so many.
-const MARGIN: u64 = 10;
-
-/// What a node says about its disks before a change of classes. It is JSON, so later releases can add fields.
+/// What a node says about its disks before a change of layout. It is JSON, so later releases can add fields.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stock {
@@ -86,12 +83,14 @@ impl Review {
     /// Asks every node. Blocks.
     pub fn gather(folder: &Path) -> Result<Review> {
         let settings = Settings::load(&folder.join(data::CONFIG))?;
+        let (placement, nodes) = health::gather(folder, &settings)?;
         let mut stocks = BTreeMap::new();
         let mut map = None;
         if settings.cluster.folder.is_some() {
             let mut operator = Operator::open(folder)?;
             operator.refresh()?;
-            for member in operator.map().members.iter().filter(|member| member.has_started()) {
+            let is_up = |name: &str| nodes.iter().any(|node| node.name == name && node.report().is_some());
+            for member in operator.map().members.iter().filter(|it| it.has_started() && is_up(&it.name)) {
                 if let Some(stock) = operator.query::<Result<Stock, String>>(member, Query::Stock) {
                     let stock = stock.map_err(|error| anyhow::anyhow!("node {}: {error}", member.name))?;
                     stocks.insert(member.name.clone(), stock);
@@ -103,7 +102,6 @@ impl Review {
             stocks.insert(settings.cluster.node.clone(), stock);
         }
 
-        let (placement, nodes) = health::gather(folder, &settings)?;
         Ok(Review { settings, placement, nodes, map, stocks })
     }
 
@@ -115,6 +113,29 @@ impl Review {
     /// The rings after the change's last move.
     pub fn forecast(&self, change: &ClassChange) -> Result<Placement> {
         forecast::after(&self.settings, self.map.as_deref(), change)
+    }
+
+    /// Makes the forecasts of a cluster start from the map after `change`. Fails as the cluster would.
+    pub fn assume(&mut self, change: &Change) -> Result<()> {
+        if let Some(map) = &mut self.map
+            && let Some(next) = change::apply(map, change, std::time::UNIX_EPOCH.elapsed()?.as_secs())?
+        {
+            *map = Arc::new(next);
+        }
+        Ok(())
+    }
+
+    /// The rings of a cluster after its last pending move.
+    pub fn forecast_settled(&self) -> Result<Placement> {
+        forecast::after_settling(
+            &self.settings,
+            self.map.as_deref().context("this node is not in a cluster")?,
+        )
+    }
+
+    /// The rings of a standalone node once a device is drained.
+    pub fn forecast_drain(&self, device: &str) -> Result<Placement> {
+        forecast::after_drain(&self.settings, device)
     }
 
     /// Refuses to go on without some node's response.
@@ -217,79 +238,5 @@ impl Review {
             Domain::Zone => format!("{region}/{zone}"),
             Domain::Region => region.to_string(),
         }
-    }
-
-    /// The approximate bytes of one replica of one partition.
-    fn partition_bytes(&self, wanted: &Wanted) -> u64 {
-        let usage = self.stocks.values().flat_map(|stock| &stock.usage);
-        let total = usage
-            .filter(|(tree, _)| *tree == wanted.tree)
-            .map(|(_, bytes)| *bytes)
-            .fold(0, u64::saturating_add);
-        total.div_ceil(u64::from(wanted.ring.partitions()) * wanted.replicas as u64)
-    }
-
-    /// The approximate bytes that each device receives, by node and name.
-    pub fn incoming(&self, after: &Placement) -> BTreeMap<(String, String), u64> {
-        let mut incoming = BTreeMap::<_, u64>::new();
-        for (old, new) in wanted(&self.placement).iter().zip(wanted(after)) {
-            let bytes = self.partition_bytes(old);
-            for partition in new.ring.all_partitions() {
-                let mut before = old.ring.primaries(partition).take(old.replicas);
-                for device in new.ring.primaries(partition).take(new.replicas) {
-                    if before.next().is_none_or(|it| it.id != device.id) {
-                        let sum = incoming.entry((device.node.clone(), device.name.clone())).or_default();
-                        *sum = sum.saturating_add(bytes);
-                    }
-                }
-            }
-        }
-        incoming
-    }
-
-    /// Refuses moves that may not fit. Data that leaves a device does not count, because it may leave last.
-    pub fn check_space(&self, incoming: &BTreeMap<(String, String), u64>) -> Result<()> {
-        for node in self.nodes.iter().filter(|_| !incoming.is_empty()) {
-            ensure!(
-                node.report().is_none_or(|it| it.failures.is_empty() && it.backfilling.is_empty()),
-                "a device of node {} has failed or is being backfilled, so the amount of data is unknown. Wait for \
-                 `kodiak cluster watch`, or use --force",
-                node.name
-            );
-        }
-        self.check_spare_bytes(incoming)
-    }
-
-    /// Like [`Review::check_space`], but also during a backfill.
-    pub fn check_spare_bytes(&self, incoming: &BTreeMap<(String, String), u64>) -> Result<()> {
-        let mut by_file_system = BTreeMap::<_, u64>::new();
-        for ((node, device), bytes) in incoming {
-            let report = self.report(node).with_context(|| format!("node {node} is down. Start it"))?;
-            let needed = by_file_system.entry((node, report.file_systems.get(device))).or_default();
-            *needed = needed.saturating_add(bytes.saturating_add(bytes / MARGIN));
-            let spare = report.spare_bytes.get(device).copied().unwrap_or(0);
-            ensure!(
-                *needed <= spare,
-                "the data would not fit: device {device} of node {node} needs about {}, and has {} free. Add devices \
-                 of its class, or first move other data off it",
-                ByteSize(*needed),
-                ByteSize(spare)
-            );
-        }
-        Ok(())
-    }
-
-    /// Like [`Review::incoming`], for raising a replicated policy to `replicas`.
-    pub fn incoming_replicas(&self, policy: PolicyIndex, replicas: usize) -> BTreeMap<(String, String), u64> {
-        let ring = &self.placement.objects[usize::from(policy.0)].ring;
-        let mut trees = wanted(&self.placement);
-        trees.retain(|it| [Tree::Objects(policy), Tree::Blocks(policy)].contains(&it.tree));
-        let partition: f64 = trees.iter().map(|it| self.partition_bytes(it) as f64).sum();
-        let bytes =
-            partition * f64::from(ring.partitions()) * replicas.saturating_sub(ring.replicas()) as f64;
-
-        let weight: f64 = ring.devices().map(|device| device.weight).sum();
-        let share = |it: &Device| ((it.node.clone(), it.name.clone()), (bytes * it.weight / weight) as u64);
-        ring.devices().filter(|device| device.weight > 0.0).map(share).collect()
     }
 }

@@ -79,14 +79,11 @@ pub struct Status {
     pub survey: Option<Survey>,
 }
 
-/// What decides which replica counts must be raised, and whether that fits.
+/// What decides which replica counts must be raised.
 #[derive(Serialize, Deserialize)]
 pub struct Contents {
     /// The indexes of the policies that hold internal objects.
     pub internal_policies: BTreeSet<usize>,
-    /// On this node's devices.
-    pub stored_bytes: u64,
-    pub available_bytes: u64,
     /// No member runs a version before 0.3.0.
     pub is_upgraded: bool,
 }

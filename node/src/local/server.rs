@@ -1,6 +1,5 @@
 //! The node's side of the command socket.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,27 +130,14 @@ async fn perform(stream: &mut UnixStream, sources: &Arc<Sources>, devices: &Devi
     })
 }
 
-async fn contents(Devices { sources, store, .. }: &Devices<'_>) -> Result<Contents> {
+async fn contents(Devices { store, .. }: &Devices<'_>) -> Result<Contents> {
     // Without a quorum only the first policy is known. `kodiak status` later names any other that falls short.
     let policies =
         timeout(LOOKUP_TIMEOUT, store.internal_policies(crate::control_plane::objects::ACCOUNT)).await;
     let policies =
         policies.into_iter().flatten().flatten().map(|policy| policy.0.into()).chain([0]).collect();
     let is_upgraded = timeout(LOOKUP_TIMEOUT, store.members_are_upgraded()).await.unwrap_or(false);
-    let (node, file_systems) = (sources.node.clone(), sources.inventory.lock().file_systems.clone());
-    let stored = move || {
-        node.measure_space();
-        node.device_indexes().filter_map(|device| node.live_bytes(device).ok()).sum()
-    };
-    let stored_bytes = tokio::task::spawn_blocking(stored).await?;
-    let available: BTreeMap<_, _> =
-        sources.node.status().iter().map(|it| (file_systems.get(&it.name), it.available)).collect();
-    Ok(Contents {
-        internal_policies: policies,
-        is_upgraded,
-        stored_bytes,
-        available_bytes: available.into_values().sum(),
-    })
+    Ok(Contents { internal_policies: policies, is_upgraded })
 }
 
 async fn check(stream: &mut UnixStream, sources: &Sources, deep: bool) -> Result<Value> {

@@ -77,6 +77,35 @@ impl RingFile {
         Ok(true)
     }
 
+    /// Takes one step towards an empty device. Returns false if it has neither a weight nor partitions.
+    pub(crate) fn drain(&mut self, name: &str) -> Result<bool> {
+        let partitions = |ring: &RingBuilder| {
+            let mut loads = ring.devices().zip(ring.loads());
+            loads.find(|((device, _), _)| device.name == name).map_or(0, |(_, load)| load.partitions)
+        };
+        let (before, replicas) = (partitions(&self.ring), self.ring.replicas());
+        let Some(id) = self.device(name).filter(|it| before > 0 || it.weight > 0.0).map(|it| it.id) else {
+            return Ok(false);
+        };
+        let others = self.ring.usable_devices().filter(|it| it.id != id).count();
+        ensure!(
+            others as f64 >= replicas,
+            "cannot remove device {name}: the replica count is {replicas}. Add another device{} first",
+            RingFile::class_words(&self.ring)
+        );
+
+        self.ring.set_weight(id, 0.0)?;
+        // The caller has waited for the previous moves.
+        self.ring.forget_moves();
+        self.rebalance()?;
+        ensure!(
+            partitions(&self.ring) < before.max(1),
+            "{} cannot move any partition off {name}",
+            self.path.display()
+        );
+        Ok(true)
+    }
+
     /// Such as ` of class ssd`, for a message about the ring's devices.
     pub(crate) fn class_words(ring: &RingBuilder) -> String {
         ring.classes().limit().map(|class| format!(" of class {class}")).unwrap_or_default()
@@ -192,32 +221,11 @@ pub fn without_device(settings: &Settings, name: &str) -> Result<Vec<RingFile>> 
 
 /// The rings in which the device has a weight or partitions, rebalanced without its weight.
 pub fn drained(settings: &Settings, name: &str) -> Result<Vec<RingFile>> {
-    let partitions = |file: &RingFile| {
-        let mut loads = file.ring.devices().zip(file.ring.loads());
-        loads.find(|((device, _), _)| device.name == name).map_or(0, |(_, load)| load.partitions)
-    };
     let mut changed = Vec::new();
     for mut file in load(settings)? {
-        let (before, replicas) = (partitions(&file), file.ring.replicas());
-        let Some(id) = file.device(name).filter(|it| before > 0 || it.weight > 0.0).map(|it| it.id) else {
-            continue;
-        };
-        let others = file.ring.usable_devices().filter(|it| it.id != id).count();
-        ensure!(
-            others as f64 >= replicas,
-            "cannot remove device {name}: the replica count is {replicas}. Add another device{} first",
-            RingFile::class_words(&file.ring)
-        );
-        file.ring.set_weight(id, 0.0)?;
-        // The caller has waited for the previous moves.
-        file.ring.forget_moves();
-        file.rebalance()?;
-        ensure!(
-            partitions(&file) < before.max(1),
-            "{} cannot move any partition off {name}",
-            file.path.display()
-        );
-        changed.push(file);
+        if file.drain(name)? {
+            changed.push(file);
+        }
     }
     Ok(changed)
 }

@@ -1,12 +1,12 @@
 //! Adds a storage policy, and makes the store's own data as safe as it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use bytesize::ByteSize;
 use kodiak_cluster::change::{self, RecordCount, ReplicaCount};
 use kodiak_cluster::{Change, NewPolicy};
+use kodiak_node::classes::review::raise::Raise;
 use kodiak_node::classes::{self, review::Review};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
@@ -50,8 +50,7 @@ pub fn add_policy(folder: &Path, mut new: NewPolicy, class: Option<&str>, force:
         .filter(|it| it.equivalent_replicas() < needed);
     let (raised, fixed): (Vec<&Policy>, Vec<&Policy>) =
         weaker.partition(|it| it.protection == Protection::Replicated);
-    check_raise(folder, needed, force, |policy| raised.iter().any(|it| it.name == policy.name))?;
-    let coded = plan_records(folder, &before, &fixed, needed, force)?;
+    let coded = check_replicas(folder, &new, &raised, &fixed, force)?;
     for Policy { name: weaker, .. } in &raised {
         say!(
             "{weaker} holds internal data, so with {name} it needs {needed} replicas, like accounts and containers."
@@ -90,27 +89,41 @@ enum CodedRecords {
     Blocked(anyhow::Error),
 }
 
-/// Fails only if the further replicas may not fit.
-fn plan_records(
-    folder: &Path,
-    placement: &Placement,
-    coded: &[&Policy],
-    replicas: usize,
-    force: bool,
-) -> Result<CodedRecords> {
-    let weaker = coded.iter().filter(|policy| placement.record_holder(policy).record_replicas() < replicas);
-    let count = RecordCount::new(replicas.try_into()?, weaker.map(|policy| policy.name.clone()).collect());
+fn plan_records(review: &Review, coded: &[&Policy], replicas: u16) -> CodedRecords {
+    let weaker =
+        coded.iter().filter(|it| review.placement.record_holder(it).record_replicas() < replicas.into());
+    let count = RecordCount::new(replicas, weaker.map(|policy| policy.name.clone()).collect());
     if count.policies.is_empty() {
-        return Ok(CodedRecords::Sufficient);
+        return CodedRecords::Sufficient;
     }
 
-    let review = Review::gather(folder)?;
-    match records::plan(&review, &count) {
-        Err(obstacle) => return Ok(CodedRecords::Blocked(obstacle)),
-        Ok(raise) if !force => records::check_space(&review, &raise)?,
-        Ok(_) => {}
+    match records::plan(review, &count) {
+        Ok(_) => CodedRecords::Raised(count),
+        Err(obstacle) => CodedRecords::Blocked(obstacle),
     }
-    Ok(CodedRecords::Raised(count))
+}
+
+/// Checks all the replicas that come with the new policy together, because they share the free space.
+fn check_replicas(
+    folder: &Path,
+    new: &NewPolicy,
+    raised: &[&Policy],
+    fixed: &[&Policy],
+    force: bool,
+) -> Result<CodedRecords> {
+    let replicas = new.protection.equivalent_replicas(new.replicas.into()).try_into()?;
+    let mut review = Review::gather(folder)?;
+    review.assume(&Change::AddPolicy(new.clone()))?;
+    let coded = plan_records(&review, fixed, replicas);
+
+    let index = |name: &String| records::find(&review.placement, name).map(|(index, _)| index);
+    let whole = raised.iter().map(|policy| index(&policy.name)).collect::<Result<_>>()?;
+    let mut raise = Raise { replicas, whole, records: Vec::new() };
+    if let CodedRecords::Raised(count) = &coded {
+        raise.records = count.policies.iter().map(index).collect::<Result<_>>()?;
+    }
+    records::check_raise(&review, &raise, force)?;
+    Ok(coded)
 }
 
 fn raise_records(folder: &Path, added: &str, coded: CodedRecords) -> Result<()> {
@@ -132,67 +145,6 @@ fn raise_records(folder: &Path, added: &str, coded: CodedRecords) -> Result<()> 
             })?;
         }
     }
-    Ok(())
-}
-
-/// Refuses to raise the selected policies to `replicas` if that would hide a loss, or, without `force`, may not fit.
-pub fn check_raise(
-    folder: &Path,
-    replicas: usize,
-    force: bool,
-    is_selected: impl Fn(&Policy) -> bool,
-) -> Result<()> {
-    let settings = Settings::load(&folder.join(data::CONFIG))?;
-    let (placement, nodes) = health::gather(folder, &settings)?;
-    let raised = placement
-        .policies()
-        .map(|(_, policy)| policy)
-        .filter(|it| it.protection == Protection::Replicated && it.ring.replicas() < replicas);
-    let Some(policy) = raised.filter(|it| is_selected(it)).min_by_key(|it| it.ring.replicas()) else {
-        return Ok(());
-    };
-    records::check_losses(&nodes)?;
-    let storing = BTreeSet::from_iter(policy.ring.devices().map(|device| &device.node)).len();
-    // Nodes that have joined but not started take the new replicas.
-    let is_growing =
-        storing < nodes.len() && Operator::open(folder)?.map().members.iter().any(|it| !it.has_started());
-    match local::ask::<Contents>(&settings, &Request::Contents)? {
-        Some(_) if !force && !is_growing && placement.has_classes() => {
-            check_class_space(folder, replicas, is_selected)
-        }
-        Some(contents) if !force && !is_growing => {
-            check_space(&contents, policy, replicas.min(policy.ring.devices().count()))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// The free space of the whole node says nothing about that of one class.
-fn check_class_space(folder: &Path, replicas: usize, is_selected: impl Fn(&Policy) -> bool) -> Result<()> {
-    let review = Review::gather(folder)?;
-    let mut incoming = BTreeMap::new();
-    for (index, policy) in review.placement.policies() {
-        if policy.protection == Protection::Replicated && is_selected(policy) {
-            for (device, bytes) in review.incoming_replicas(index, replicas) {
-                *incoming.entry(device).or_default() += bytes;
-            }
-        }
-    }
-    review.check_space(&incoming)
-}
-
-/// Assumes the worst: that the policy holds everything on this node.
-fn check_space(contents: &Contents, policy: &Policy, replicas: usize) -> Result<()> {
-    let current = policy.ring.replicas();
-    let more = (contents.stored_bytes / current as u64).saturating_mul((replicas - current) as u64);
-    ensure!(
-        more <= contents.available_bytes,
-        "{} would go from {current} to {replicas} replicas with all its objects. That can take \
-         {} on this node, which has {} free. Add disks, or use --force if other policies hold most of the data",
-        policy.name,
-        ByteSize(more),
-        ByteSize(contents.available_bytes)
-    );
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
 
 use crate::commands::node::watch_hint;
+use crate::commands::space::SpaceCheck;
 
 pub const EXAMPLES: &str = "Example: kodiak cluster rebalance --data /srv/kodiak
 Partitions move automatically after a topology change. This corrects the last few percent of imbalance.";
@@ -17,6 +18,8 @@ Partitions move automatically after a topology change. This corrects the last fe
 /// See [`super::ClusterCommand::Rebalance`].
 #[derive(Args, Debug)]
 pub struct Rebalance {
+    #[command(flatten)]
+    space: SpaceCheck,
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
@@ -28,6 +31,7 @@ pub fn run(arguments: Rebalance) -> Result<()> {
     let mut operator = Operator::open(&folder)?;
     operator.refresh()?;
     let before = operator.map().epoch;
+    arguments.space.before_change(&folder, &Change::Rebalance)?;
     operator.change(Change::Rebalance)?;
     let map = operator.map();
     if map.epoch == before {

@@ -42,11 +42,24 @@ pub(super) fn plan(review: &Review, count: &RecordCount) -> Result<Raise> {
     Ok(Raise { replicas: count.replicas, whole: Vec::new(), records })
 }
 
-/// Refuses a raise whose further replicas may not fit.
-pub(super) fn check_space(review: &Review, raise: &Raise) -> Result<()> {
-    let after = review.forecast_raise(raise)?;
-    review.check_spare_bytes(&review.incoming_with_backfills(&after)).with_context(|| {
-        format!("cannot raise the records to {} replicas (--force skips this check)", raise.replicas)
+/// Refuses a raise that would hide a loss, or, without `force`, whose further replicas may not fit.
+pub(super) fn check_raise(review: &Review, raise: &Raise, force: bool) -> Result<()> {
+    let replicas = usize::from(raise.replicas);
+    let whole = raise.whole.iter().map(|index| &review.placement.objects[usize::from(index.0)]);
+    let growing = whole.filter(|it| it.ring.replicas() < replicas).min_by_key(|it| it.ring.replicas());
+    if growing.is_some() {
+        check_losses(&review.nodes)?;
+    }
+    if force {
+        return Ok(());
+    }
+
+    review.check_fits(&review.forecast_raise(raise)?).with_context(|| {
+        let subject = growing.map_or_else(
+            || "the records".to_owned(),
+            |policy| format!("{} with all its objects from {}", policy.name, policy.ring.replicas()),
+        );
+        format!("cannot raise {subject} to {replicas} replicas (--force skips this check)")
     })
 }
 

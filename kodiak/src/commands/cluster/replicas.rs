@@ -8,11 +8,13 @@ use kodiak_cluster::change::{RecordCount, ReplicaCount};
 use kodiak_cluster::message::CallError;
 use kodiak_cluster::{ClusterMap, Home, Peer, Response, TlsPeers};
 use kodiak_node::classes::review::Review;
+use kodiak_node::classes::review::raise::Raise;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::object_plane::devices::DeviceChange;
 use kodiak_node::operator::{self, Operator};
 use kodiak_node::output::say;
+use kodiak_storage_api::{PolicyIndex, Protection};
 
 use super::{protect, records};
 use crate::commands::device::change_running;
@@ -53,16 +55,19 @@ pub fn run(arguments: SetReplicas) -> Result<()> {
     if records {
         return set_records(&folder, RecordCount::new(replicas, policies), force);
     }
+    let review = Review::gather(&folder)?;
     // The first policy follows the strongest one.
-    let first =
-        kodiak_node::object_plane::placement::placement(&Settings::load(&folder.join(data::CONFIG))?)?
-            .objects
-            .swap_remove(0)
-            .name;
-    protect::check_raise(&folder, replicas.into(), force, |policy| {
-        policies.is_empty()
-            || policies.iter().chain([&first]).any(|name| name.eq_ignore_ascii_case(&policy.name))
-    })?;
+    let is_selected = |index: PolicyIndex, name: &str| {
+        index.0 == 0 || policies.is_empty() || policies.iter().any(|it| it.eq_ignore_ascii_case(name))
+    };
+    let whole = review.placement.policies().filter(|(index, it)| {
+        it.protection == Protection::Replicated
+            && it.ring.replicas() <= replicas.into()
+            && is_selected(*index, &it.name)
+    });
+    let raise = Raise { replicas, whole: whole.map(|(index, _)| index).collect(), records: Vec::new() };
+    records::check_raise(&review, &raise, force)?;
+
     set(&folder, ReplicaCount { replicas, policies })?;
     protect::report(&folder)
 }
@@ -70,9 +75,7 @@ pub fn run(arguments: SetReplicas) -> Result<()> {
 fn set_records(folder: &Path, count: RecordCount, force: bool) -> Result<()> {
     let review = Review::gather(folder)?;
     let raise = records::plan(&review, &count)?;
-    if !force {
-        records::check_space(&review, &raise)?;
-    }
+    records::check_raise(&review, &raise, force)?;
     records::raise(folder, count)?;
     protect::report(folder)
 }

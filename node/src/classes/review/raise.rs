@@ -1,6 +1,6 @@
 //! Plans the replicas that records need before their blocks move to a stronger policy, and checks that they fit.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
 use kodiak_cluster::change::{RecordCount, ReplicaCount};
@@ -8,12 +8,10 @@ use kodiak_ring::{PolicyIndex, Ring};
 use kodiak_storage_api::{Placement, Policy, Protection, Tree};
 
 use super::Review;
+use super::space::DeviceBytes;
 use crate::classes::forecast;
 use crate::health::dispersion::{Found, assess, wanted};
 use crate::object_plane::ring_files;
-
-/// Bytes by node and device.
-pub type DeviceBytes = BTreeMap<(String, String), u64>;
 
 /// What is to have at least so many replicas. Accounts and containers always are.
 pub struct Raise {
@@ -92,23 +90,6 @@ impl Review {
     /// The rings after the last step of a raise.
     pub fn forecast_raise(&self, raise: &Raise) -> Result<Placement> {
         forecast::after_raise(&self.settings, self.map.as_deref(), &self.placement, raise)
-    }
-
-    /// The approximate bytes that each device receives from a raise that leads to `after`, and from running backfills.
-    pub fn incoming_with_backfills(&self, after: &Placement) -> DeviceBytes {
-        let mut incoming = self.incoming(after);
-        for tree in wanted(&self.placement) {
-            let bytes = self.partition_bytes(&tree);
-            for node in &self.nodes {
-                for holding in
-                    node.holdings().iter().filter(|it| it.tree == tree.tree && !it.lacking.is_empty())
-                {
-                    let sum = incoming.entry((node.name.clone(), holding.device.clone())).or_default();
-                    *sum = sum.saturating_add(bytes.saturating_mul(holding.lacking.len() as u64));
-                }
-            }
-        }
-        incoming
     }
 
     /// The partition replicas that accounts, containers and the records of `policies` lack before each has `replicas`

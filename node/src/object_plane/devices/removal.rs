@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail, ensure};
-use kodiak_ring::Ring;
-use kodiak_storage_api::{Placement, StorageNode};
+use anyhow::{Result, bail, ensure};
+use kodiak_storage_api::StorageNode;
 
 use super::{Current, Devices, blocking, configuration, stalled_error};
 use crate::object_plane::{readiness, ring_files, standalone};
@@ -67,32 +66,11 @@ impl Devices<'_> {
             if waiting > 0 {
                 return Ok(waiting);
             }
-            self.check_space(&current.placement, name).await?;
             let drained = name.to_owned();
             if !self.change_rings(current, move |settings| ring_files::drained(settings, &drained)).await? {
                 return self.handoffs(name).await;
             }
         }
-    }
-
-    async fn check_space(&self, placement: &Placement, name: &str) -> Result<()> {
-        // Its data can go only to devices that every ring of its class admits.
-        let admits =
-            |ring: &Ring, name: &str| ring.devices().all(|it| it.name != name || ring.classes().admits(it));
-        let is_heir = |other: &str| {
-            other != name && placement.rings().all(|ring| !admits(ring, name) || admits(ring, other))
-        };
-        let node = self.sources.node.clone();
-        let others: Vec<u64> =
-            node.status().iter().filter(|it| is_heir(&it.name)).map(|it| it.available).collect();
-        let index = node.device(name).with_context(|| format!("this node has no device {name}"))?;
-        let (used, free) = (blocking(move || Ok(node.live_bytes(index)?)).await?, others.iter().sum());
-        let [needed, available] = [used, free].map(bytesize::ByteSize);
-        ensure!(
-            others.is_empty() || used <= free,
-            "device {name} holds {needed}, but the others have {available} free. Add a device first"
-        );
-        Ok(())
     }
 
     /// The partitions that a device holds although the rings place them elsewhere. Fails if it cannot tell.
