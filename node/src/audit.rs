@@ -129,6 +129,7 @@ pub fn describe_device_change(change: &DeviceChange) -> (&'static str, String) {
         }
         DeviceChange::Remove { name, force } => ("RemoveDevice", format!("{name} force={force}")),
         DeviceChange::Accept(name) => ("AcceptDevice", name.clone()),
+        DeviceChange::Undo => ("UndoRingChange", String::new()),
         DeviceChange::AddPolicy(policy) => ("AddPolicy", policy.name.clone()),
         DeviceChange::SetClasses(change) => ("SetClasses", change.to_string()),
         DeviceChange::RaiseRecords(count) => {

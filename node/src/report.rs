@@ -14,7 +14,6 @@ use crate::health::{Code, Finding};
 use crate::layout::disks;
 use crate::lifecycle::is_cut_off;
 use crate::metrics::Sources;
-use crate::object_plane::devices::stalled_error;
 
 /// With less, the database and the configuration may soon fail to be written.
 const MIN_STATE_SPACE: u64 = 16 << 20;
@@ -129,7 +128,7 @@ impl Sources {
                     && it.f_bavail.saturating_mul(it.f_frsize) < MIN_STATE_SPACE
             })
             .then(|| "the file system of its data directory is full. Free space there".to_owned());
-        let stalled = self.node.stalled_devices().into_iter().map(|name| stalled_error(&name));
+        let stalled = self.node.stalled_devices().into_iter().map(|name| inventory.stalled_error(&name));
         let compactions = self.node.compaction_failures().into_iter().map(compaction_problem);
         let indexes = self.node.index_problems().into_iter().map(|problem| {
             format!("{problem}, so the indexes are on their devices. Restore the path and restart the node")

@@ -1,11 +1,13 @@
-"""A change of layout is refused if it does not fit on some device."""
+"""A change of layout is refused if it does not fit on some device, and can be taken back if it runs out of space."""
 
 import random
 import re
+import shlex
+import shutil
 
 import pytest
-from framework import Cluster
-from stores import assert_stored, refusal
+from framework import Cluster, wait_until
+from stores import advice, assert_stored, refusal
 
 MIB = 1 << 20
 WIDE = ("cluster", "policy", "add", "wide", "--erasure", "4+2")
@@ -103,3 +105,114 @@ def test_a_cluster_checks_the_devices_of_every_node(new_node, disk):
     first.cli("node", "drain", "n4")
     cluster.wait_until_settled()
     assert_stored(first, objects)
+
+
+def take_back(node, *command):
+    """Runs a command that fills a device, and returns the one that its error names."""
+    done = node.cli(*command, check=False)
+    assert done.returncode and "too full for its share" in done.stderr, done
+    return shlex.split(re.search(r"take the change back.*`kodiak (.*?)( --data .*)?`", done.stderr)[1])
+
+
+def wait_for_space(node):
+    node.cli("cluster", "watch")
+    wait_until("no device is full", lambda: "full" not in advice(node))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("sizes", "replicas", "command"),
+    [([300, 300, 64, 64, 64, 64], 3, WIDE), ([300, 64], 1, ("cluster", "set-replicas", 2))],
+    ids=["from 3 to 5", "from 1 to 2"],
+)
+def test_a_raise_that_fills_a_device_is_taken_back_after_a_crash(new_node, disk, sizes, replicas, command):
+    node = standalone(new_node(), disk, sizes, replicas)
+    objects = store(node, 90)
+    before = ring_files(node)
+
+    undo = take_back(node, *command, "--force")
+    node.kill()
+    node.up()
+    wait_until("status names the command", lambda: "kodiak cluster undo" in advice(node))
+    node.cli(*undo)
+
+    assert ring_files(node) == before
+    wait_for_space(node)
+    objects |= store(node, 10, size=300_000, container="later")
+    assert "no unfinished" in refusal(node, *undo)
+    node.kill()
+    assert_stored(node.up(), objects)
+    node.cli("check", "--deep")
+
+
+@pytest.mark.long
+def test_writes_that_two_remaining_replicas_have_missed_are_never_reported_absent(new_node, disk, root):
+    node = standalone(new_node(), disk, [128] * 5, replicas=3)
+    objects = store(node, 30)
+    fillers = [root / name / "filler" for name in ("disk3", "disk4")]
+    for filler in fillers:
+        filler.write_bytes(bytes(shutil.disk_usage(filler.parent).free - 18 * MIB))
+    undo = take_back(node, "cluster", "set-replicas", 5, "--force")
+
+    # Only the three devices with space accept these, and only where all three have their vote.
+    swift = node.swift()
+    missed = {}
+
+    def write_some():
+        for number in range(60):
+            content = random.Random(number).randbytes(200_000)
+            if f"/kept/new{number}" not in missed and swift.send("PUT", f"/kept/new{number}", data=content).ok:
+                missed[f"/kept/new{number}"] = content
+        return len(missed) >= 40
+
+    wait_until("enough writes are acknowledged", write_some)
+    # Repair must not hide the differences once the space returns.
+    swift = node.configure("storage.repair", rate=1).restart().swift()
+    node.cli(*undo)
+
+    responses = {path: swift.send("GET", path) for path in missed}
+    assert [path for path, it in responses.items() if it.status_code != 503 and it.content != missed[path]] == []
+    assert any(it.status_code == 503 for it in responses.values()), "no partition had two full replicas"
+
+    for filler in fillers:
+        filler.unlink()
+    node.configure("storage.repair", rate=1 << 30).restart()
+    wait_for_space(node)
+    node.kill()
+    swift = node.up().swift()
+    assert [path for path, content in (objects | missed).items() if swift("GET", path).content != content] == []
+
+
+@pytest.mark.long
+def test_a_removal_that_fills_another_device_is_taken_back(new_node, disk):
+    node = standalone(new_node(), disk, [400, 400, 400, 64], replicas=3)
+    objects = store(node, 60)
+    before = ring_files(node)
+
+    node.cli(*take_back(node, "device", "remove", "d1", "--no-space-check"))
+
+    assert ring_files(node) == before
+    wait_for_space(node)
+    assert_stored(node, objects | store(node, 10, size=300_000, container="later"))
+
+
+@pytest.mark.long
+def test_a_change_of_classes_that_fills_a_device_is_taken_back(new_node, disk):
+    node = standalone(new_node(), disk, [400, 400, 400, 64, 64, 64], replicas=3)
+    objects = store(node, 60)
+    classes = [f"--device=d{number}={'hdd' if number <= 3 else 'ssd'}" for number in range(1, 7)]
+    node.cli("cluster", "class", "set", *classes, "--policy=Policy-0=hdd")
+
+    node.cli(*take_back(node, "cluster", "class", "set", "--policy=Policy-0=ssd", "--force"))
+
+    wait_for_space(node)
+    assert_stored(node, objects | store(node, 10, size=300_000, container="later"))
+
+
+@pytest.mark.long
+def test_a_finished_raise_is_not_taken_back(new_node):
+    node = new_node().up("--services", "none", "--devices", 3, "--replicas", 1)
+    store(node, 3)
+    node.cli("cluster", "set-replicas", 3)
+
+    assert "no unfinished" in refusal(node, "cluster", "undo")

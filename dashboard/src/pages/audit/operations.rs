@@ -147,6 +147,7 @@ const OPERATIONS: &[(&[&str], Verb, &[Slot])] = &[
     (&["SetClasses"], CHANGE_SETTING, &[Word(t("device classes"))]),
     (&["SetReplicas"], CHANGE_SETTING, &[Word(t("number of replicas"))]),
     (&["RaiseRecords"], CHANGE_SETTING, &[Word(t("number of metadata replicas"))]),
+    (&["UndoRingChange"], RESTORE, &[Word(t("the previous rings"))]),
     (&["IncreasePartPower"], CHANGE_SETTING, &[Word(t("partition power"))]),
     (&["CreateHostToken"], CREATE_FOR, &[Detail(t("join token"), "name"), HOST]),
     (&["BeginDrainHost"], BEGIN_DRAIN, &[HOST]),

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use kodiak_cluster::change::ClassChange;
 use kodiak_node::classes::review::Review;
 use kodiak_node::classes::{self, METADATA_RINGS, parse_assignment};
 use kodiak_node::config::data;
+use kodiak_node::config::endpoints::shell_word;
 use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::object_plane::placement;
 use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
 use kodiak_node::{health, local};
@@ -203,8 +205,7 @@ fn change(options: &Common, build: impl FnOnce(&Review) -> Result<ClassChange>) 
     let incoming = review.incoming(&after);
     review.check_tolerance(&after)?;
     // Repeating the command only follows the move that it has begun.
-    let is_new = review.placement.rings().zip(after.rings()).any(|(old, new)| old.classes() != new.classes());
-    if is_new && !options.force {
+    if classes_differ(&review.placement, &after) && !options.force {
         review.check_space(&incoming)?;
     }
 
@@ -220,14 +221,40 @@ fn change(options: &Common, build: impl FnOnce(&Review) -> Result<ClassChange>) 
     commit(&folder, &review, change)
 }
 
+/// Adds the command that restores the classes of `review`, if they have changed.
+fn with_way_back(error: anyhow::Error, folder: &Path, review: &Review) -> anyhow::Error {
+    let before = &review.placement;
+    let now = placement::placement(&review.settings);
+    if !now.is_ok_and(|now| classes_differ(before, &now)) {
+        return error;
+    }
+
+    let mut arguments = "clear".to_owned();
+    if before.has_classes() {
+        let limit = |ring: &Ring| ring.classes().limit().unwrap_or(ANY_CLASS).to_owned();
+        let policies = before.policies().map(|(_, it)| format!(" --policy {}={}", it.name, limit(&it.ring)));
+        let devices = classes::assigned(before).into_iter();
+        let devices = devices.map(|((_, name), class)| format!(" --device {name}={class}"));
+        arguments = format!("set --metadata {}", limit(&before.containers));
+        arguments.extend(policies.chain(devices));
+    }
+    anyhow!(
+        "{error:#}. To take the change back, run `kodiak cluster class {arguments} --force --data {}`",
+        shell_word(folder)
+    )
+}
+
+fn classes_differ(one: &Placement, other: &Placement) -> bool {
+    one.rings().zip(other.rings()).any(|(one, other)| one.classes() != other.classes())
+}
+
 fn commit(folder: &Path, review: &Review, change: ClassChange) -> Result<()> {
     if review.settings.cluster.folder.is_some() {
         Operator::open(folder)?.set_classes(&change)?;
     } else {
-        ensure!(
-            change_running(folder, &review.settings, DeviceChange::SetClasses(change))?,
-            local::NOT_RUNNING
-        );
+        let is_running = change_running(folder, &review.settings, DeviceChange::SetClasses(change))
+            .map_err(|error| with_way_back(error, folder, review))?;
+        ensure!(is_running, local::NOT_RUNNING);
     }
     say!("{}", watch_hint(folder));
     Ok(())

@@ -18,6 +18,7 @@ mod standalone;
 mod start;
 mod status;
 mod token;
+mod undo;
 pub mod watch;
 
 use anyhow::Result;
@@ -57,6 +58,9 @@ pub enum ClusterCommand {
     /// Increase the replica count of accounts, containers and objects.
     #[command(after_help = replicas::EXAMPLES)]
     SetReplicas(replicas::SetReplicas),
+    /// Take back a raise of replicas or a removal of a device that has run out of space.
+    #[command(after_help = undo::EXAMPLES)]
+    Undo(undo::Undo),
     /// Increase the partition power of the rings. No data moves.
     #[command(after_help = power::EXAMPLES)]
     IncreasePartPower(power::IncreasePartPower),
@@ -89,6 +93,7 @@ pub fn run(command: ClusterCommand) -> Result<()> {
         ClusterCommand::Status(arguments) => status::run(arguments),
         ClusterCommand::Convert(arguments) => convert::run(arguments),
         ClusterCommand::SetReplicas(arguments) => replicas::run(arguments),
+        ClusterCommand::Undo(arguments) => undo::run(arguments),
         ClusterCommand::Watch(arguments) => watch::run(arguments),
     }
 }

@@ -24,7 +24,7 @@ pub const EXAMPLES: &str = "Examples:
   kodiak cluster set-replicas 3 --policy Policy-0
   kodiak cluster set-replicas 5 --records --policy Policy-0
 Safe to run under load. To grow from one replica, join the new nodes, run this command, then start the nodes.
-They receive the new replicas, and the existing ones stay in place. The replica count cannot be reduced.";
+They receive the new replicas, and the existing ones stay in place. A finished raise cannot be taken back.";
 
 /// See [`super::ClusterCommand::SetReplicas`].
 #[derive(Args, Debug)]

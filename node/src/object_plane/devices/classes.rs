@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 use kodiak_cluster::change::ClassChange;
 use kodiak_ring::Ring;
 
-use super::{Current, Devices, stalled_error};
+use super::{Current, Devices};
 use crate::config::running::ring_digest;
 use crate::config::settings::Settings;
 use crate::object_plane::ring_files::{self, RingFile};
@@ -49,7 +49,7 @@ impl Devices<'_> {
             return Ok((self.backfilling()? + current.outside_class()).max(1));
         }
         if let Some(name) = first_full {
-            bail!(stalled_error(&name));
+            bail!(self.sources.inventory.lock().stalled_error(&name));
         }
         ensure!(
             current.outside_class() == 0,

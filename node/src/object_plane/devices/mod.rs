@@ -9,6 +9,7 @@ pub mod probe;
 mod records;
 mod removal;
 mod returning;
+mod undo;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -40,6 +41,7 @@ use crate::layout::indexes::IndexFileSystems;
 use crate::layout::pools::file_system_of;
 use crate::metrics::Sources;
 use crate::recovery::mirror::Mirror;
+use undo::LastStep;
 
 /// A request of `kodiak device`, or one that changes the rings of a standalone node.
 #[derive(Serialize, Deserialize)]
@@ -61,6 +63,8 @@ pub enum DeviceChange {
     SetReplicas(ReplicaCount),
     SetClasses(ClassChange),
     RaiseRecords(RecordCount),
+    /// Takes back the unfinished step of a raise or a drain.
+    Undo,
 }
 
 /// What reports need to know of the devices, without touching a disk.
@@ -78,6 +82,8 @@ pub struct Inventory {
     pub object_rings: Vec<(String, PathBuf)>,
     /// Where the node keeps its own state.
     pub state_folder: PathBuf,
+    /// The last step of the rings can be taken back.
+    can_undo: bool,
 }
 
 impl Inventory {
@@ -91,8 +97,19 @@ impl Inventory {
             rings: ring_digest(settings),
             object_rings: object_rings(settings),
             state_folder: settings.state_file("."),
+            can_undo: LastStep::can_be_undone(settings),
             ..Inventory::default()
         }
+    }
+
+    /// What to do about a device that has filled up during its backfill.
+    pub(crate) fn stalled_error(&self, name: &str) -> String {
+        let undo =
+            if self.can_undo { ". To take the change back instead, run `kodiak cluster undo`" } else { "" };
+        format!(
+            "device {name} is too full for its share of the data. Delete objects, add a disk with `kodiak device add`, \
+             or move to a larger one with `kodiak device replace {name} PATH`{undo}"
+        )
     }
 }
 
@@ -134,14 +151,6 @@ impl Current {
         let settings = Box::new(self.settings.clone());
         blocking(move || step(&settings)).await
     }
-}
-
-/// What to do about a device that has filled up during its backfill.
-pub fn stalled_error(name: &str) -> String {
-    format!(
-        "device {name} is too full for its share of the data. Delete objects, add a disk with `kodiak device add`, \
-         or move to a larger one with `kodiak device replace {name} PATH`"
-    )
 }
 
 /// Runs a step on a blocking thread.
@@ -222,6 +231,7 @@ impl Devices<'_> {
             DeviceChange::SetClasses(change) => self.set_classes(current, change).await,
             DeviceChange::RaiseRecords(count) => self.raise_records(current, folder, count).await,
             DeviceChange::SetReplicas(count) => self.set_replicas(current, count).await,
+            DeviceChange::Undo => self.undo(current).await.map(|()| 0),
         }
     }
 
@@ -356,8 +366,10 @@ impl Devices<'_> {
         let (has_changed, placement, digest) = current.with(save).await?;
         // The key was checked at the start. Its file may have been damaged since.
         current.placement = Placement { key: current.placement.key.clone(), ..placement };
+        let can_undo = current.with(|settings| Ok(LastStep::can_be_undone(settings))).await?;
         self.apply(current).await?;
         let mut inventory = self.sources.inventory.lock();
+        inventory.can_undo = can_undo;
         (inventory.rings, inventory.object_rings) = (digest, object_rings(&current.settings));
         Ok(has_changed)
     }

@@ -55,11 +55,14 @@ impl Devices<'_> {
         mut policies: BTreeSet<usize>,
     ) -> Result<usize> {
         ensure!(self.member.is_none(), "this node is a cluster member");
-        if let waiting @ 1.. = self.backfilling()? {
-            return Ok(waiting);
-        }
+        let waiting = self.backfilling()?;
+        // The other new replicas of its partitions wait for a full device, so they may never finish.
         if let Some(name) = self.sources.node.stalled_devices().first() {
-            anyhow::bail!(super::stalled_error(name));
+            anyhow::bail!(self.sources.inventory.lock().stalled_error(name));
+        }
+        // Counted again, because a device that has just stopped being full was left out.
+        if let waiting @ 1.. = waiting.max(self.backfilling()?) {
+            return Ok(waiting);
         }
         policies.retain(|index| current.placement.objects[*index].protection == Protection::Replicated);
         // A policy's records never have fewer replicas than its blocks.
@@ -68,7 +71,7 @@ impl Devices<'_> {
             Vec::from_iter(policies.iter().filter_map(record_ring).map(|(it, _)| usize::from(it.0)));
         policies.extend(record_rings);
         let has_grown = self
-            .change_rings(current, move |settings| ring_files::grown(settings, replicas, &policies))
+            .begin_step(current, move |settings| ring_files::grown(settings, replicas, &policies))
             .await?;
         Ok(if has_grown { self.backfilling()?.max(1) } else { 0 })
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail, ensure};
 use kodiak_storage_api::StorageNode;
 
-use super::{Current, Devices, blocking, configuration, stalled_error};
+use super::{Current, Devices, blocking, configuration};
 use crate::object_plane::{readiness, ring_files, standalone};
 
 impl Devices<'_> {
@@ -61,13 +61,13 @@ impl Devices<'_> {
             let waiting = match stalled.first() {
                 None => self.handoffs(name).await? + self.backfilling()?,
                 Some(_) if stalled.iter().any(|it| it == name) => self.backfilling()?,
-                Some(other) => bail!(stalled_error(other)),
+                Some(other) => bail!(self.sources.inventory.lock().stalled_error(other)),
             };
             if waiting > 0 {
                 return Ok(waiting);
             }
             let drained = name.to_owned();
-            if !self.change_rings(current, move |settings| ring_files::drained(settings, &drained)).await? {
+            if !self.begin_step(current, move |settings| ring_files::drained(settings, &drained)).await? {
                 return self.handoffs(name).await;
             }
         }

@@ -37,6 +37,9 @@ impl Devices<'_> {
             if let Err(error) = self.register(current).await.and(self.release_drained().await) {
                 tracing::debug!("a device change is still incomplete: {error:#}");
             }
+            if let Err(error) = self.forget_finished_step(current).await {
+                tracing::debug!("a finished step of the rings is still recorded: {error:#}");
+            }
             if let Err(error) = self.resume_class_move(current).await {
                 tracing::debug!("a move between device classes is waiting: {error:#}");
             }
