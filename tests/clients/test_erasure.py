@@ -1,5 +1,6 @@
 """A store with an erasure-coded storage policy: 4+2 on six devices."""
 
+import functools
 import random
 import subprocess
 
@@ -110,28 +111,37 @@ def flip(data, content):
     return found
 
 
-def test_as_many_damaged_fragments_as_there_is_parity_are_rebuilt_and_one_more_is_an_error(erasure):
+def store_and_damage(erasure, name, fragments):
+    """Damages the first fragments of a new object before any read, because a read starts their repair."""
     data, swift, _ = erasure
-    content = random.Random(99).randbytes(BLOCK)
-    swift.put_object("coded", "damaged", content)
+    content = random.Random(name).randbytes(BLOCK)
+    swift.put_object("coded", name, content)
     # The last fragment is written after the answer.
     heads = [content[at:at + 64] for at in range(0, BLOCK, FRAGMENT)]
     until(lambda: all(any(head in volume.read_bytes() for volume in data.glob("d*/volumes/*")) for head in heads))
+    for head in heads[:fragments]:
+        assert flip(data, head) == 1
+    return content
 
-    def is_readable():
+
+def test_as_many_damaged_fragments_as_there_is_parity_are_rebuilt_and_one_more_is_an_error(erasure):
+    _, swift, _ = erasure
+
+    def is_readable(name, expected, **headers):
         try:
-            got = swift.get_object("coded", "damaged")[1]
+            got = swift.get_object("coded", name, headers=headers)[1]
         except Exception:  # If the last fragment is parity, only this shows that it is still on its way.
             return False
-        assert got == content
+        assert got == expected
         return True
 
-    for number in range(2):
-        assert flip(data, content[number * FRAGMENT:][:64]) == 1
-        until(is_readable)
-        got = swift.get_object("coded", "damaged", headers={"Range": "bytes=10-20"})[1]
-        assert got == content[10:21]
-    assert flip(data, content[2 * FRAGMENT:][:64]) == 1
+    for fragments in 1, 2:
+        whole, part = f"damaged-{fragments}", f"damaged-range-{fragments}"
+        until(functools.partial(is_readable, whole, store_and_damage(erasure, whole, fragments)))
+        content = store_and_damage(erasure, part, fragments)
+        until(functools.partial(is_readable, part, content[10:21], Range="bytes=10-20"))
+
+    content = store_and_damage(erasure, "damaged", 3)
     with pytest.raises(swiftclient.ClientException) as caught:
         swift.get_object("coded", "damaged")
     assert caught.value.http_status == 500

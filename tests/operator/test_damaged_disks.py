@@ -1,12 +1,13 @@
 """A damaged, misplaced or rolled-back disk costs at most itself."""
 
+import os
 import random
 import re
 import shutil
 
 import pytest
 from framework import kodiak, wait_until
-from stores import advice, assert_stored, fault, faulty, fill, summary
+from stores import advice, assert_stored, fault, faulty, fill, metric, summary
 
 #: Files whose content is never read.
 UNREAD = {"ballast", "probe"}
@@ -290,3 +291,118 @@ def test_a_disk_with_an_unreadable_record_header_is_backfilled(new_node, root):
     assert "has failed" not in advice(node)
     assert f'skipped a bad sector in the log device="d1" segment="{segment}"' in node.log_text()
     assert_serves_without_two_others(node, disks, objects)
+
+
+def without_auditor(node):
+    """At this rate the first step of the audit ends after the test, as the round of a large disk would."""
+    swift = node.swift()
+    swift("PUT", "/older")
+    swift("PUT", "/older/large", data=bytes(12 << 20))
+    # Only the repair that the damage itself starts can end in time.
+    return node.configure("storage.repair", audit_rate=1000, interval=3600).restart()
+
+
+def store(node, size):
+    content = random.Random(size).randbytes(size)
+    node.swift()("PUT", "/older/rotten", data=content)
+    node.cli("cluster", "watch")
+    return content
+
+
+def rot(node, content):
+    """Flips a bit in each copy of these bytes. Returns the places."""
+    places = [locate(disk, content) for disk in sorted(node.folder.glob("d?")) if count_copies(disk, content)]
+    for place in places:
+        flip(*place)
+    return places
+
+
+def count_copies(folder, content):
+    return sum(segment.read_bytes().count(content) for segment in folder.rglob("*.vol"))
+
+
+def test_a_damaged_fragment_that_a_read_finds_is_repaired(new_node):
+    node = without_auditor(standalone(new_node, "--devices", 3, "--erasure", "2+1"))
+    content = store(node, 100_000)
+    assert len(rot(node, content[:64])) == 1
+
+    assert node.swift()("GET", "/older/rotten").content == content
+
+    wait_until("the fragment is written again", lambda: count_copies(node.folder, content[:64]))
+    assert metric(node, "kodiak_audit_damaged_total") == 1
+
+
+@pytest.mark.long
+def test_members_repair_the_damaged_copies_that_reads_find(new_cluster):
+    nodes = new_cluster(3, settings={"storage.repair": {"audit_rate": 1000, "interval": 3600}})
+    for node in nodes:
+        without_auditor(node)
+    content = store(nodes[0], 300_000)
+    for node in nodes[:2]:
+        assert len(rot(node, content[:64])) == 1
+
+    for node in nodes[:2]:
+        assert node.swift()("GET", "/older/rotten").content == content
+
+    for node in nodes[:2]:
+        wait_until("the copy is written again", lambda node=node: count_copies(node.folder, content[:64]))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("options", "size"),
+    [
+        pytest.param(["--devices", 1], 1000, id="only record"),
+        pytest.param(["--replicas", 3], 1000, id="every record"),
+        pytest.param(["--replicas", 3], 300_000, id="every block"),
+        pytest.param(["--devices", 3, "--erasure", "2+1"], 100_000, id="two fragments"),
+    ],
+)
+def test_a_loss_that_a_read_finds_is_reported_until_the_data_is_back(new_node, options, size):
+    node = without_auditor(standalone(new_node, *options))
+    content = store(node, size)
+    places = rot(node, content[:64]) + rot(node, content[-64:])
+
+    assert node.swift().send("GET", "/older/rotten").status_code >= 500
+
+    wait_until("status reports the loss", lambda: summary(node), accept=lambda it: it["objects"]["lost"] == 1)
+    assert summary(node)["health"] == "critical"
+    assert "older/rotten" in node.cli("check", check=False).stdout
+
+    for place in places:
+        flip(*place)
+    wait_until("it is readable", lambda: node.swift().send("GET", "/older/rotten").content == content)
+    wait_until("status agrees", lambda: summary(node), accept=lambda it: it["objects"]["lost"] == 0)
+
+
+@pytest.mark.long
+def test_a_bad_sector_that_a_read_finds_is_repaired(new_node):
+    node = without_auditor(standalone(new_node, "--devices", 3, "--erasure", "2+1"))
+    content = store(node, 100_000)
+    node.stop()
+    [disk] = [disk for disk in node.folder.glob("d?") if count_copies(disk, content[:64])]
+    segment, offset = locate(disk, content[20_000:20_064])
+    fault(node, bad=segment, offset=offset)
+    node.up(**faulty(node))
+    # As on a real disk, a page that is in the cache can be read.
+    with segment.open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+    assert node.swift()("GET", "/older/rotten").content == content
+
+    wait_until("the fragment is written again", lambda: count_copies(disk, content[:64]) == 2)
+
+
+@pytest.mark.long
+def test_the_intact_ranges_of_a_quarantined_block_stay_readable(new_node):
+    node = without_auditor(standalone(new_node, "--devices", 1))
+    content = store(node, 300_000)
+    rot(node, content[-64:])
+    swift = node.swift()
+
+    assert swift.send("GET", "/older/rotten", headers={"Range": "bytes=-10"}).status_code == 500
+    wait_until("it is quarantined", lambda: metric(node, "kodiak_audit_damaged_total"))
+
+    assert swift("GET", "/older/rotten", headers={"Range": "bytes=0-199999"}).content == content[:200_000]
+    assert swift.send("GET", "/older/rotten", headers={"Range": "bytes=-10"}).status_code == 500
+    assert "older/rotten" in node.cli("check", check=False).stdout

@@ -29,7 +29,7 @@ pub struct Check {
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// Read every copy of all data. Otherwise only the damage that the auditor has found is seen.
+    /// Read every copy of all data. Otherwise only the damage that reads or the auditor have found is seen.
     #[arg(long)]
     deep: bool,
     /// Stop reporting that disks were given up which may have had the last copy of some writes.

@@ -25,7 +25,7 @@ const REST_FACTOR: u32 = 10;
 const PARTIAL_AFTER: Duration = Duration::from_secs(600);
 /// Searches in a row that may fail to reach some objects before the result is taken as it is.
 const ATTEMPTS: u32 = 3;
-/// Repair gets this many passes to replace a damaged copy before it is worth a search.
+/// A damaged copy is worth a search once a catch-up has left it, and at the latest after this many passes of repair.
 const REPAIR_PASSES: u64 = 10;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -126,9 +126,14 @@ impl LossWatch {
     async fn review(&self) {
         let map = self.store.current_map();
         let is_replicated = map.trees().into_iter().all(|tree| standalone_rings::is_replicated(&map, tree));
-        let (age, mut quarantined) = (if is_replicated { self.repair_time } else { Duration::ZERO }, 0);
+        let is_repairing = is_replicated && self.node.is_catching_up();
+        let (age, mut quarantined) = (if is_repairing { self.repair_time } else { Duration::ZERO }, 0);
         for device in self.node.device_indexes() {
             quarantined += self.node.quarantined(device, age).await.unwrap_or(0);
+        }
+        if is_repairing {
+            // Young copies are left out now. Those that have caused a search already must not cause another.
+            quarantined = quarantined.max(self.state.lock().quarantined);
         }
         let earlier = self.state.lock().last.clone();
         let now = Box::pin(self.store.inspect_again(&earlier)).await;

@@ -37,6 +37,7 @@ use crate::engine::scan;
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 use crate::engine::writer::Shared;
 use crate::replica::digests::row_timestamp;
+use crate::replica::log_order::live_item;
 use crate::replica::quarantine::object_name;
 
 /// The end of a segment, or all of it, that nothing refers to after the next checkpoint.
@@ -263,6 +264,9 @@ fn evacuate(pass: &Pass<'_>, volume: &Volume, scope: Scope) -> Result<bool, Node
             Ok(Err(NodeError::Corrupt(what))) => {
                 let object = found.as_ref().ok().and_then(|found| object_name(&found.head));
                 tracing::error!(device = device.shared.name, object, at = ?header.location, what, "compaction cannot move a damaged log record");
+                if let Ok(Ok(Some(item))) = found.as_ref().map(|found| live_item(device, &found.head)) {
+                    device.shared.health.suspects.failed.add(item.key);
+                }
                 skipped = true;
             }
             Ok(Err(error)) => failure = Some(error),

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 
 use crate::engine::deadline::{Deadline, HUNG_TICKS};
 use crate::engine::recover::bad_sectors::BadSectors;
+use crate::replica::audit::suspects::Suspects;
 
 /// How far a device has failed, mildest first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -27,6 +28,8 @@ pub struct Health {
     pub deadline: Deadline,
     /// What replays have skipped since the device was opened.
     pub bad_sectors: Mutex<BadSectors>,
+    /// The items that reads have failed on.
+    pub suspects: Suspects,
     /// Zero or a [`Failure`]. Changed only while `reason` is locked.
     level: AtomicU8,
     reason: Mutex<Option<String>>,
@@ -44,6 +47,7 @@ impl Health {
             name: name.to_owned(),
             deadline: Deadline::default(),
             bad_sectors: Mutex::default(),
+            suspects: Suspects::default(),
             level: 0.into(),
             reason: Mutex::new(None),
             suspect: false.into(),

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use kodiak_storage_api::pool::POOL;
-use kodiak_storage_api::{BlockKey, CHECKSUM_CHUNK, FragmentRead, NodeError, StoredFragment};
+use kodiak_storage_api::{BlockKey, CHECKSUM_CHUNK, FragmentRead, ItemKey, NodeError, StoredFragment};
 
 use crate::engine::apply::damaged;
 use crate::engine::deadline::Purpose;
@@ -19,6 +19,7 @@ use crate::engine::index::{BlockEntry, Family, block_key};
 use crate::engine::needle::{self, Head, Kind, Location, NeedleError, PAGE};
 use crate::engine::volume::Volume;
 use crate::object::read::{Attempt, Patience, blocking, read};
+use crate::replica::quarantine::{self, Quarantined};
 
 /// Smaller ranges always use the page cache.
 const MIN_DIRECT: usize = 256 << 10;
@@ -55,6 +56,10 @@ impl BlockRead {
             let Some(location) = self.location(device, patience)? else { return Ok(None) };
             match self.bytes(device, &location, patience) {
                 Err(NodeError::Corrupt(_)) if !last => {}
+                Err(error) => {
+                    device.shared.health.suspects.failed.add(ItemKey::Block(self.key));
+                    return Err(error);
+                }
                 found => return found,
             }
         }
@@ -70,10 +75,24 @@ impl BlockRead {
         };
         let Some(value) = value else { return Ok(None) };
         match BlockEntry::from_bytes(&value.ok_or(NodeError::NoBlock)?)? {
-            BlockEntry { quarantined: true, .. } => {
-                Err(NodeError::Corrupt("the replica is quarantined".into()))
-            }
+            BlockEntry { quarantined: true, .. } if patience == Patience::Cached => Ok(None),
+            BlockEntry { quarantined: true, location } => self.in_quarantine(device, location).map(Some),
             entry => Ok(Some(entry.location)),
+        }
+    }
+
+    /// Lets a read try a part of a quarantined block: its chunks have their own checksums, and may exist nowhere else.
+    fn in_quarantine(&self, device: &Device, location: Location) -> Result<Location, NodeError> {
+        let refusal = device.shared.health.suspects.refuse(ItemKey::Block(self.key));
+        // The search for lost objects asks for the first byte, to tell a quarantined block from an absent one.
+        if self.range == (0..1) || self.range == (0..location.data_len) {
+            return Err(refusal);
+        }
+
+        let index = &device.shared.applier.index;
+        match index.get_decoded::<Quarantined>(Family::Quarantine, &quarantine::block(&self.key))? {
+            Some(found) if found.reason == quarantine::MISMATCH => Err(refusal),
+            _ => Ok(location),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kodiak_storage_api::pool::POOL;
-use kodiak_storage_api::{NodeError, ObjectKey, StoredVersion, Tree};
+use kodiak_storage_api::{ItemKey, NodeError, ObjectKey, StoredVersion, Tree};
 
 use crate::engine::apply::damaged;
 use crate::engine::deadline::Purpose;
@@ -67,10 +67,14 @@ fn object_attempt(
         let Some(entry) = entry(device, key, patience)? else { return Ok(None) };
         let Some(entry) = entry else { return Ok(Some(None)) };
         match stored(device, key, &entry, data, patience) {
-            Err(NodeError::Corrupt(what)) if last => return Err(NodeError::Corrupt(what)),
-            Err(NodeError::Corrupt(_)) => {}
+            Err(NodeError::Corrupt(_)) if !last => {}
             Ok(found) => return Ok(found.map(Some)),
-            Err(error) => return Err(error),
+            Err(error) => {
+                if !entry.quarantined {
+                    device.shared.health.suspects.failed.add(ItemKey::Object(*key));
+                }
+                return Err(error);
+            }
         }
     }
     Ok(None)
@@ -96,7 +100,7 @@ fn stored(
 ) -> Attempt<StoredVersion> {
     // The metadata has its own checksum. A delete needs it, and an only replica is never repaired.
     if entry.quarantined && (data || !device.held.is_only_replica(Tree::Objects(key.policy))) {
-        return Err(NodeError::Corrupt("the replica is quarantined".into()));
+        return Err(device.shared.health.suspects.refuse(ItemKey::Object(*key)));
     }
     let location = &entry.location;
     let volume = device.shared.applier.volumes.of(location)?;

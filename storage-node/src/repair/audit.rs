@@ -1,5 +1,7 @@
-//! The auditor: reads everything on a device, at its own rate, again and again.
+//! The auditor: reads everything on a device, at its own rate, again and again. An item that a read has failed on
+//! does not wait for its turn.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +11,8 @@ use tokio::sync::watch;
 
 use crate::engine::compact::live_bytes;
 use crate::node::Node;
-use crate::replica::audit::{AuditCursor, Audited};
+use crate::replica::audit::suspects::Suspects;
+use crate::replica::audit::{self, AuditCursor, Audited};
 
 /// Bytes of one step.
 const STEP: u64 = 4 << 20;
@@ -39,9 +42,13 @@ pub fn run(
             device,
         };
         tokio::spawn(async move {
+            let Ok(slot) = auditor.node.devices.slot(auditor.device.index) else { return };
+            let health = slot.health.clone();
             tokio::select! {
                 _ = stop.changed() => {}
                 () = auditor.keep() => {}
+                _ = auditor.quarantine_damaged(&health.suspects) => {}
+                _ = auditor.release_intact(&health.suspects) => {}
             }
         });
     }
@@ -83,6 +90,33 @@ impl Auditor {
                 rest = (begun.elapsed() * REST_FACTOR).clamp(REST, LONGEST_REST);
             }
             tokio::time::sleep(rest).await;
+        }
+    }
+
+    async fn quarantine_damaged(&self, suspects: &Suspects) -> Infallible {
+        loop {
+            for key in suspects.failed.take().await {
+                let audited = async { audit::suspect(&self.node.at(self.device.index)?, key).await };
+                if let Err(error) = audited.await {
+                    tracing::debug!(device = self.device.name, %error, "failed to audit an unreadable item");
+                }
+            }
+        }
+    }
+
+    /// A read error can pass, and the next round may be days away.
+    async fn release_intact(&self, suspects: &Suspects) -> Infallible {
+        loop {
+            for key in suspects.quarantined.take().await {
+                let begun = tokio::time::Instant::now();
+                let audited =
+                    async { audit::release_if_intact(&self.node.at(self.device.index)?, key).await };
+                if let Err(error) = audited.await {
+                    tracing::debug!(device = self.device.name, %error, "failed to audit a quarantined item");
+                }
+                // Clients that keep asking for a bad sector must not occupy the disk with it.
+                tokio::time::sleep(begun.elapsed() * REST_FACTOR).await;
+            }
         }
     }
 

@@ -4,6 +4,7 @@
 //! are [quarantined](crate::replica::quarantine), and repair replaces them.
 
 mod log;
+pub mod suspects;
 
 use bytes::Bytes;
 use kodiak_storage_api::{BlockKey, ItemKey, NodeError, Tree};
@@ -50,7 +51,7 @@ pub async fn step(
 ) -> Result<Audited, NodeError> {
     let (audited, damages) = device.blocking(move |device| read_some(device, from, limit)).await?;
     for damage in damages {
-        device.ask(|done| Request::Quarantine(Box::new(damage), done)).await?;
+        record(device, damage).await?;
     }
     Ok(audited)
 }
@@ -67,8 +68,36 @@ pub async fn suspect(device: &std::sync::Arc<Device>, key: ItemKey) -> Result<()
         })
     };
     if let Some(damage) = device.blocking(find).await? {
-        device.ask(|done| Request::Quarantine(Box::new(damage), done)).await?;
+        record(device, damage).await?;
+        metrics::counter!("kodiak_audit_damaged_total", "device" => device.shared.name.clone()).increment(1);
     }
+    Ok(())
+}
+
+/// Releases one item from quarantine ahead of its turn, if it is intact again.
+pub async fn release_if_intact(device: &std::sync::Arc<Device>, key: ItemKey) -> Result<(), NodeError> {
+    let find = move |device: &Device| {
+        let applier = &device.shared.applier;
+        let location = match &key {
+            _ if may_be_deleted(device, &key) => None,
+            ItemKey::Object(key) => applier.object(key)?.filter(|it| it.quarantined).map(|it| it.location),
+            ItemKey::Block(key) => applier.block(key)?.filter(|it| it.quarantined).map(|it| it.location),
+            ItemKey::Directory(_) | ItemKey::Row(..) => None,
+        };
+        let Some(location) = location else { return Ok(None) };
+        let is_intact = matches!(verify(device, &key, &location)?, Verdict::Intact);
+        Ok(is_intact.then(|| Damage::new(&device.shared, key, location, None)))
+    };
+    match device.blocking(find).await? {
+        Some(release) => record(device, release).await,
+        None => Ok(()),
+    }
+}
+
+/// Quarantines or releases an item. Either can leave the replicas different, so repair does not wait for its next pass.
+async fn record(device: &Device, damage: Damage) -> Result<(), NodeError> {
+    device.ask(|done| Request::Quarantine(Box::new(damage), done)).await?;
+    device.shared.health.request_catch_up();
     Ok(())
 }
 
@@ -247,7 +276,7 @@ fn verify(device: &Device, key: &ItemKey, location: &Location) -> Result<Verdict
     };
     match matches {
         Ok(true) => Ok(Verdict::Intact),
-        Ok(false) => Ok(Verdict::Wrong("key or digest mismatch".into())),
+        Ok(false) => Ok(Verdict::Wrong(quarantine::MISMATCH.into())),
         Err(NodeError::Corrupt(reason)) => Ok(Verdict::Wrong(reason)),
         Err(error) => Err(error),
     }

@@ -15,6 +15,9 @@ use crate::engine::needle::{self, BlockMeta, Head, Kind, Location, ObjectMeta};
 use crate::engine::writer::Shared;
 use crate::replica::digests::{block_place, object_place};
 
+/// The reason for an item that is wrong although all its checksums match. No part of it can be trusted.
+pub const MISMATCH: &str = "key or digest mismatch";
+
 /// Damage that was found, or found to be gone.
 #[derive(Clone, Debug)]
 pub struct Damage {

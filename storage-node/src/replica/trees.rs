@@ -315,5 +315,6 @@ pub fn block_infos(device: &Device, keys: &[BlockKey]) -> Result<Vec<Option<Bloc
         };
         Ok(Some(BlockInfo { owner: meta.owner, digest: meta.digest, written: meta.written, len }))
     };
-    keys.iter().map(info).collect()
+    let suspects = &device.shared.health.suspects;
+    keys.iter().map(|key| info(key).inspect_err(|_| suspects.failed.add(ItemKey::Block(*key)))).collect()
 }
