@@ -20,7 +20,7 @@ CLUSTER_PACKAGES := iproute2 nftables postgresql faketime
 GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfsprogs \
 	qemu-utils qemu-system-common qemu-block-extra tgt
 # The prometheus package has promtool.
-OPERATOR_PACKAGES := prometheus pgbouncer strace time haproxy btrfs-progs
+OPERATOR_PACKAGES := prometheus pgbouncer strace time haproxy btrfs-progs e2fsprogs xfsprogs
 # What the test of the Debian package needs.
 INSTALL_PACKAGES := dpkg-dev adduser systemd man-db zsh fish
 # The client tests in the gate, by file in tests/clients.

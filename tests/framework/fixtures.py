@@ -11,7 +11,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from .cluster import Cluster
-from .command import psql, run
+from .command import psql
+from .file_systems import mounted
 from .node import Node, open_nodes
 from .sandbox import Sandbox
 
@@ -40,18 +41,20 @@ def root(sandbox: Sandbox) -> Path:
 
 
 @pytest.fixture
-def disk(root: Path) -> Iterator[Callable[..., Path]]:
-    """`disk("a", 64)` mounts a tmpfs of 64 MiB and returns its path. Without root it skips the test."""
+def file_system() -> str:
+    """The kind of file system that `disk` mounts. Parametrize it with `FILE_SYSTEMS` to run a test on each."""
+    return "tmpfs"
+
+
+@pytest.fixture
+def disk(root: Path, file_system: str) -> Iterator[Callable[..., Path]]:
+    """`disk("a", 64)` mounts a file system with 64 MiB free and returns its path. Without root it skips the test."""
     with contextlib.ExitStack() as mounts:
 
         def mount(name: str, size: int, *extra: str) -> Path:
             folder = root / name
             folder.mkdir()
-            options = ",".join([f"size={size}m", "mode=700", *extra])
-            if run("mount", "-t", "tmpfs", "-o", options, "tmpfs", folder, check=False).returncode:
-                pytest.skip("cannot mount tmpfs")
-            mounts.callback(run, "umount", "--lazy", folder)
-            return folder
+            return mounts.enter_context(mounted(file_system, folder, size, extra))
 
         yield mount
 

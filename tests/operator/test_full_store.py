@@ -9,7 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 import boto3
 import pytest
 from botocore.exceptions import ClientError
-from framework import wait_until
+from framework import run, wait_until
+from framework.file_systems import FILE_SYSTEMS
+
+pytestmark = pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 
 MIB = 1 << 20
 SMALL = 200 << 10
@@ -97,6 +100,27 @@ def test_a_full_store_recovers_by_deleting(new_node, disk, sizes, options):
     # The open segment may keep less than 16 MiB of garbage.
     wait_until("the space returns", lambda: free(disks), accept=lambda now: now > empty - 20 * MIB * len(disks))
     wait_until("status is well", lambda: status(node)["health"], accept=lambda it: it in ("healthy", "unprotected"))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("size", [300_000, 4 * MIB])
+def test_every_other_large_object_returns_its_space(new_node, disk, size):
+    folder = disk("disk", 300 if size > MIB else 128)
+    node = new_node().up("--services", "none", "--device", folder)
+    stored = fill(node, [size])
+    run("sync", "--file-system", folder)
+    full = free([folder])
+    assert full > 15 * MIB, "the uploads have used the reserve"
+
+    deleted = sorted(stored)[::2]
+    for key in deleted:
+        node.swift()("DELETE", f"/full/{key}")
+        del stored[key]
+
+    # A device with free space keeps some garbage.
+    wait_until("the space returns", lambda: free([folder]) - full, accept=lambda it: it > len(deleted) * size / 2)
+    assert try_put(node.swift(), "new", 4 * MIB)
+    assert_stored(node, stored | {"new": 4 * MIB})
 
 
 @pytest.mark.long

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 from framework import run, wait_until, wait_until_available
+from framework.file_systems import FILE_SYSTEMS, enlarge
 from stores import findings
 
 MIB = 1 << 20
@@ -118,6 +119,7 @@ def test_free_space_is_that_of_a_majority_of_the_nodes(new_node, new_database, d
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_encrypted", [False, True], ids=["plain", "encrypted"])
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 def test_repeated_writes_leave_the_reserve_and_deletion_returns_the_space(new_node, disk, root, is_encrypted):
     disks = [disk(f"disk{number}", 64) for number in range(3)]
     cinder = start(new_node(), "--device", *disks)
@@ -150,6 +152,7 @@ def test_repeated_writes_leave_the_reserve_and_deletion_returns_the_space(new_no
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 def test_a_volume_that_was_detached_from_a_full_store_loses_no_write(new_node, disk, root):
     node = new_node()
     device = disk("disk", 64)
@@ -168,7 +171,7 @@ def test_a_volume_that_was_detached_from_a_full_store_loses_no_write(new_node, d
         return sum(file.stat().st_size for file in (node.folder / "nbd").iterdir())
 
     assert logged() > 32 * MIB and volume in findings(node)["volume-writes-pending"]
-    run("mount", "-o", "remount,size=300m", device)
+    enlarge(device)
     wait_until("the store has the write log", logged, accept=lambda it: it < MIB, retry_on=FileNotFoundError)
     wait_until("status agrees", lambda: "volume-writes-pending" not in findings(node))
 
@@ -177,6 +180,7 @@ def test_a_volume_that_was_detached_from_a_full_store_loses_no_write(new_node, d
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("file_system", FILE_SYSTEMS)
 def test_a_refused_write_succeeds_once_a_cluster_has_space(new_node, new_database, disk, root):
     disks = [disk(f"disk{number}", 64) for number in range(3)]
     cinder, _ = start_cluster(new_node, new_database(), disks)
@@ -188,7 +192,7 @@ def test_a_refused_write_succeeds_once_a_cluster_has_space(new_node, new_databas
     assert not write(url, root, refused)
 
     for device in disks:
-        run("mount", "-o", "remount,size=300m", device)
+        enlarge(device)
 
     wait_until("the write succeeds", lambda: write(url, root, refused), interval=1)
     assert_written(url, root, refused + 1)

@@ -105,7 +105,10 @@ impl Applier {
         iterator.seek_to_first();
         while let Some((key, value)) = iterator.item() {
             if let Ok(number) = key.try_into() {
-                usage.insert(u32::from_be_bytes(number), VolumeUse::decode(value)?);
+                let stored = VolumeUse::decode(value)?;
+                // Releases up to 0.4.0 counted holes on Btrfs too.
+                let punched = if volumes.is_on_btrfs { 0 } else { stored.punched };
+                usage.insert(u32::from_be_bytes(number), VolumeUse { punched, ..stored });
             }
             iterator.next();
         }
@@ -301,13 +304,14 @@ impl Applier {
         Ok(())
     }
 
-    /// Punches the whole pages of a needle's data out of its volume; how many bytes that gave back.
+    /// Punches the whole pages of a needle's data out of its volume; how many bytes that surely gave back.
     /// The deletion is on stable storage already, so nothing can ask for them again.
     fn punch(&self, location: &Location) -> u64 {
         let Some(Range { start, end }) = whole_pages(location) else { return 0 };
         let Some(volume) = self.volumes.get(location.volume) else { return 0 };
         debug_assert!(location.data_offset() <= start && end <= location.end(), "a hole spares every header");
         match volume.file.punch(start, end - start) {
+            Ok(()) if self.volumes.is_on_btrfs => 0,
             Ok(()) => end - start,
             Err(error) if fault::is_unsupported(&error) => 0,
             Err(error) => {
@@ -315,6 +319,13 @@ impl Applier {
                 0
             }
         }
+    }
+
+    /// The bytes of a block that a hole has given back: all of its whole pages, or none.
+    pub fn punched_len(&self, volume: &Volume, location: &Location) -> std::io::Result<u64> {
+        let Some(pages) = whole_pages(location).filter(|_| !self.volumes.is_on_btrfs) else { return Ok(0) };
+        let is_hole = volume.file.next_data(pages.start)?.is_none_or(|offset| offset >= pages.end);
+        Ok(if is_hole { pages.end - pages.start } else { 0 })
     }
 
     /// Counts a needle as dead.
@@ -407,13 +418,6 @@ fn whole_pages(location: &Location) -> Option<Range<u64>> {
     let start = location.data_offset().next_multiple_of(PAGE);
     let end = (location.data_offset() + u64::from(location.data_len)) / PAGE * PAGE;
     (end > start).then_some(start..end)
-}
-
-/// The bytes of a block that have been punched out of its segment: all of its whole pages, or none.
-pub fn punched_len(volume: &Volume, location: &Location) -> std::io::Result<u64> {
-    let Some(pages) = whole_pages(location) else { return Ok(0) };
-    let is_hole = volume.file.next_data(pages.start)?.is_none_or(|offset| offset >= pages.end);
-    Ok(if is_hole { pages.end - pages.start } else { 0 })
 }
 
 /// A damaged needle as an answer.

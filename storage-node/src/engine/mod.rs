@@ -2,6 +2,7 @@
 
 pub(crate) mod apply;
 pub(crate) mod ballast;
+mod btrfs;
 pub(crate) mod compact;
 pub(crate) mod deadline;
 pub(crate) mod device;

@@ -19,6 +19,7 @@ use kodiak_storage_api::NodeError;
 use parking_lot::{Mutex, RwLock};
 use rand::RngCore;
 
+use crate::engine::btrfs;
 use crate::engine::disk::{Disk, DiskFile};
 use crate::engine::fault::{self, Fault};
 use crate::engine::needle::{ALIGN, Location, Salt};
@@ -70,6 +71,8 @@ pub struct VolumeSet {
     next: AtomicU32,
     /// Volumes that were set aside though there was something in them.
     pub lost: u64,
+    /// See [`btrfs`].
+    pub is_on_btrfs: bool,
     write_cache: Mutex<WriteCache>,
 }
 
@@ -102,6 +105,7 @@ impl VolumeSet {
             open: RwLock::new(open),
             next: next.into(),
             lost,
+            is_on_btrfs: btrfs::holds(folder)?,
             write_cache: Mutex::default(),
         })
     }
@@ -182,6 +186,13 @@ impl VolumeSet {
         self.open.write().remove(&number);
         self.disk.remove(&self.path(number))?;
         self.disk.sync_folder(&self.folder)
+    }
+
+    /// Makes the file system's free space show what has been written and freed. May block for a sync.
+    pub fn settle_space(&self) {
+        if self.is_on_btrfs {
+            btrfs::commit(&self.folder);
+        }
     }
 
     /// Records, durably, that a replay of the whole log would miss a record without noticing.
@@ -278,6 +289,8 @@ pub struct Tail {
     zeroed: (u32, u64),
     /// How many of the latest groups in a row were small.
     small_groups: u32,
+    /// Bytes written since the last [`VolumeSet::settle_space`].
+    unsettled: u64,
 }
 
 /// Records other than new data allocate at most this far ahead, so that a device that only deletes does not grow.
@@ -301,6 +314,7 @@ impl Tail {
             admitted: 0,
             zeroed: (0, 0),
             small_groups: 0,
+            unsettled: 0,
         }
     }
 
@@ -349,8 +363,25 @@ impl Tail {
     /// Whether a small record of [`Claim::WriteBack`] would be admitted now.
     pub fn has_space_for_write_back(&self) -> Result<bool, NodeError> {
         let space = self.set.disk.space(&self.set.folder).map_err(|error| fault::response(&error))?;
-        let unused = self.current.as_ref().map_or(0, |_| self.allocated - self.position);
-        Ok(self.limits.reserve.has_space_for_write_back(space.available.saturating_add(unused)))
+        Ok(self.limits.reserve.has_space_for_write_back(space.available.saturating_add(self.preallocated())))
+    }
+
+    /// The bytes after the end of the log that the file system no longer counts as free.
+    fn preallocated(&self) -> u64 {
+        if self.current.is_none() || self.set.is_on_btrfs { 0 } else { self.allocated - self.position }
+    }
+
+    /// The free bytes of the file system. What they omit of this log's writes stays well within the reserve.
+    fn available(&mut self) -> io::Result<u64> {
+        let available = self.set.disk.space(&self.set.folder)?.available;
+        let spare = available.saturating_sub(self.limits.reserve.size());
+        if !self.set.is_on_btrfs || self.unsettled <= (spare / 4).max(available / 32) {
+            return Ok(available);
+        }
+
+        self.set.settle_space();
+        self.unsettled = 0;
+        Ok(self.set.disk.space(&self.set.folder)?.available)
     }
 
     /// Allocates the space of a record, if its claim admits it.
@@ -359,19 +390,21 @@ impl Tail {
         if end <= self.admitted {
             return Ok(());
         }
-        let Some(volume) = &self.current else {
+        let Some(volume) = self.current.clone() else {
             return Err(NodeError::Unavailable("no open log segment".into()));
         };
 
         let failed = |error: io::Error| fault::response(&error);
-        let available = self.set.disk.space(&self.set.folder).map_err(failed)?.available;
-        let free = available.saturating_add(self.allocated).checked_sub(end).ok_or(NodeError::Full)?;
+        let available = self.available().map_err(failed)?.saturating_add(self.preallocated());
+        let free = available.checked_sub(end - self.position).ok_or(NodeError::Full)?;
         let spare = self.limits.reserve.admit(claim, record.padded_len(), free)?;
         let step = self.limits.allocate_step.min(spare / 4);
         let step = if claim == Claim::Data { step } else { step.min(SMALL_STEP) };
         let allocated = end.max(record.offset + step).next_multiple_of(4096);
 
-        if allocated > self.allocated {
+        if self.set.is_on_btrfs {
+            self.allocated = self.allocated.max(allocated);
+        } else if allocated > self.allocated {
             match volume.file.allocate(self.allocated, allocated - self.allocated) {
                 // Without `fallocate`, the check of the free space above has to suffice.
                 Err(error) if !fault::is_unsupported(&error) => return Err(failed(error)),
@@ -388,6 +421,9 @@ impl Tail {
     /// The first write to a reserved block changes the file's extents, which a sync has to commit too. Later groups
     /// avoid that. The space already reads as zeros, so its content does not change.
     pub fn zero_ahead(&mut self, end: u64) -> io::Result<()> {
+        if self.set.is_on_btrfs {
+            return Ok(());
+        }
         self.small_groups =
             if end - self.position <= SMALL_GROUP { self.small_groups.saturating_add(1) } else { 0 };
         let (Some(volume), len) = (&self.current, self.allocated.saturating_sub(end).min(ZERO_AHEAD)) else {
@@ -414,6 +450,7 @@ impl Tail {
     pub fn advance(&mut self, end: u64) {
         debug_assert!(end.is_multiple_of(ALIGN));
         assert!(self.position <= end && end <= self.allocated, "the log only grows, into allocated space");
+        self.unsettled += end - self.position;
         self.position = end;
     }
 }

@@ -50,6 +50,7 @@ impl Pass<'_> {
         let device = self.device;
         if device.is_nearly_full() && !device.evacuated_volumes().is_empty() {
             (self.checkpoint)();
+            self.settle_space();
         }
 
         let segments = Segment::all(device);
@@ -71,6 +72,10 @@ impl Pass<'_> {
             let policy = Policy::of(device, &segments, self.free()?);
             if policy.accepts(hoped(segment)) && device.may_compact(segment.number) {
                 result = result.and(self.compact(*segment, policy));
+                // Only now is the segment's file closed.
+                if policy.is_tight() {
+                    self.settle_space();
+                }
             }
         }
         result
@@ -114,6 +119,11 @@ impl Pass<'_> {
         let (done, response) = oneshot::channel();
         self.device.send_blocking(Request::Seal(number, done))?;
         response.blocking_recv().unwrap_or(Err(NodeError::Unavailable("stopped".into())))
+    }
+
+    /// Makes [`Pass::free`] show what a checkpoint has freed.
+    pub fn settle_space(&self) {
+        self.device.shared.applier.volumes.settle_space();
     }
 
     /// The free bytes of the file system.

@@ -11,7 +11,7 @@ use kodiak_storage_api::NodeError;
 use super::pass::{Outcome, Pass};
 use super::policy::Policy;
 use super::{Cut, Scope, damage, evacuate, is_live};
-use crate::engine::apply::{VolumeUse, punched_len};
+use crate::engine::apply::VolumeUse;
 use crate::engine::group::Move;
 use crate::engine::needle::{Header, Kind};
 use crate::engine::recover::{bad_sectors, unreadable};
@@ -112,6 +112,7 @@ pub(super) fn compact(
         if let Some(cut) = cut {
             device.evacuated(cut);
             (pass.checkpoint)();
+            pass.settle_space();
         }
         if let Outcome::Kept = outcome? {
             return Ok(Outcome::Kept);
@@ -224,8 +225,8 @@ fn count(
         stretch.dead += location.padded_len();
     }
     if header.kind == Kind::Block {
-        stretch.usage.punched +=
-            punched_len(volume, &location).map_err(|error| unreadable(volume.number, &error))?;
+        let punched = pass.device.shared.applier.punched_len(volume, &location);
+        stretch.usage.punched += punched.map_err(|error| unreadable(volume.number, &error))?;
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use kodiak_storage_api::NodeError;
 
 use super::{bad_sectors, unreadable};
-use crate::engine::apply::{damaged, punched_len};
+use crate::engine::apply::damaged;
 use crate::engine::index::WriteBatch;
 use crate::engine::needle::{BlockMeta, Kind, Location};
 use crate::engine::scan::Found;
@@ -46,8 +46,8 @@ impl<'a> TornBlocks<'a> {
 
     /// Leaves a torn block to compaction. It may be a deleted block instead, whose space is free already.
     pub(super) fn count_dead(&self, location: &Location) -> Result<(), NodeError> {
-        let punched =
-            punched_len(self.volume, location).map_err(|error| unreadable(self.volume.number, &error))?;
+        let punched = self.shared.applier.punched_len(self.volume, location);
+        let punched = punched.map_err(|error| unreadable(self.volume.number, &error))?;
         let mut batch = WriteBatch::default();
         self.shared.applier.kill(&mut batch, location, punched);
         self.shared.applier.index.write(batch)
