@@ -4,6 +4,7 @@ import contextlib
 import shutil
 import subprocess
 import time
+import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -208,6 +209,15 @@ def test_a_node_starts_and_deletes_on_a_file_system_that_another_program_has_fil
         node.stop()
         assert_stored(node.up(), fill(node))
         node.kill()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("file_system", ["ext3"])
+def test_a_file_system_without_fallocate_gets_incompressible_ballast(new_node, disk):
+    folder = disk("disk", 64)
+    new_node().up("--services", "none", "--device", folder)
+
+    assert len(zlib.compress((folder / "ballast").read_bytes())) >= 4 << 20
 
 
 @pytest.mark.long

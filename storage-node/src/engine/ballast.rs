@@ -3,11 +3,13 @@
 //! A delete must append to the log, and a start must open the index, before either frees anything.
 
 use std::collections::BTreeSet;
-use std::io;
+use std::fs::{File, Metadata};
+use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
+use rand::RngCore;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::engine::private;
@@ -85,11 +87,26 @@ pub fn tighten(folder: &Path) {
 fn adjust_space(path: &Path, action: Action) -> io::Result<()> {
     match action {
         Action::Free => std::fs::remove_file(path),
-        Action::Allocate if !path.metadata().is_ok_and(|file| file.blocks() > 0) => {
-            Ok(fallocate(private::create_file(path)?, FallocateFlags::KEEP_SIZE, 0, SIZE)?)
+        Action::Allocate if !path.metadata().is_ok_and(|file| holds_space(&file)) => {
+            let file = private::create_file(path)?;
+            // The result proves nothing: on ZFS the call succeeds after only checking the free space.
+            let _ = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, SIZE);
+            if holds_space(&file.metadata()?) { Ok(()) } else { fill(file) }
         }
         Action::Allocate | Action::Keep => Ok(()),
     }
+}
+
+/// The length counts too, because ZFS reports the blocks of written data only some seconds later.
+fn holds_space(file: &Metadata) -> bool {
+    file.blocks() * 512 >= SIZE || file.len() >= SIZE
+}
+
+/// Writes bytes that the file system can neither compress nor deduplicate.
+fn fill(mut file: File) -> io::Result<()> {
+    let mut bytes = vec![0; SIZE as usize];
+    rand::rng().fill_bytes(&mut bytes);
+    file.write_all(&bytes)
 }
 
 fn adjust_inodes(folder: &Path, action: Action) -> io::Result<()> {
