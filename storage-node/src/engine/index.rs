@@ -166,6 +166,9 @@ const MEMTABLE_FILTER: f64 = 0.005;
 /// RocksDB reports a memtable's size in whole blocks. With its default of 1 MiB, a few entries in each column family
 /// would seem too large to flush to a full disk.
 const ARENA_BLOCK: usize = 64 << 10;
+/// Each flush appends to the manifest, by default up to 1 GiB. RocksDB starts a new one at this size, or at six times
+/// the size of a new one if that is more.
+const MANIFEST: usize = 256 << 10;
 
 fn family_options(memory: &IndexMemory) -> Options {
     let mut options = Options::default();
@@ -193,6 +196,7 @@ impl Index {
         options.set_keep_log_file_num(2);
         // These files also grow on a full disk, whose whole reserve can be 16 MiB.
         options.set_max_log_file_size(1 << 20);
+        options.set_max_manifest_file_size(MANIFEST);
         options.set_paranoid_checks(true);
         let families = Family::ALL.map(|family| {
             let mut options = family_options(memory);
@@ -395,4 +399,31 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, NodeError> {
 #[expect(clippy::expect_used, reason = "plain data into a growing vector: nothing to fail")]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     postcard::to_stdvec(value).expect("plain data")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flushes_do_not_grow_the_manifest_for_ever() {
+        let folder = tempfile::tempdir().unwrap();
+        let memory = IndexMemory::new(1 << 20, 8 << 20);
+        let index = Index::open(folder.path(), &memory).unwrap();
+        // The manifest gets the first and the last key of each new table.
+        let key = [7; 8 << 10];
+        for round in 0..80 {
+            let mut batch = WriteBatch::default();
+            batch.put_cf(index.family(Family::Rows), key, [round]);
+            index.write(batch).unwrap();
+            index.flush().unwrap();
+        }
+        drop(index);
+
+        let current = std::fs::read_to_string(folder.path().join("CURRENT")).unwrap();
+        let size = folder.path().join(current.trim()).metadata().unwrap().len();
+        assert!(size < 1 << 20, "the manifest has {size} bytes");
+        let index = Index::open(folder.path(), &memory).unwrap();
+        assert_eq!(index.get(Family::Rows, &key).unwrap().as_deref(), Some(&[79][..]));
+    }
 }
