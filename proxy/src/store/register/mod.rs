@@ -11,6 +11,7 @@ mod read;
 mod resolve;
 mod retry;
 mod rounds;
+mod supersede;
 mod swap;
 mod turn;
 

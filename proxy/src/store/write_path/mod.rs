@@ -8,6 +8,8 @@
 //!
 //! A test fails if a handler calls the functions below this module.
 
+#[cfg(test)]
+mod failed_write_tests;
 mod remove;
 mod service;
 #[cfg(test)]

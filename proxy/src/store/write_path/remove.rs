@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
 
 use super::{Actor, Api, WriteError};
+use crate::store::register::Register;
 use crate::store::{
     Bypass, Deletion, EventAction, EventRules, Location, Mode, Noncurrent, Precondition, Removal, Store,
     StoreError, Versioning,
@@ -42,6 +43,16 @@ impl Remove {
             Remove::DueNoncurrent(id, _) | Remove::DueMarker(id) => EventAction::Expire(Some(*id)),
         }
     }
+
+    /// A copy, if the removal tells the client that the object is gone whether or not it found one.
+    fn if_unconditional(&self) -> Option<Remove> {
+        match *self {
+            Remove::Current(Precondition::None) => Some(Remove::Current(Precondition::None)),
+            Remove::Null(Precondition::None, bypass) => Some(Remove::Null(Precondition::None, bypass)),
+            Remove::Unlink { may_delete_versions } => Some(Remove::Unlink { may_delete_versions }),
+            _ => None,
+        }
+    }
 }
 
 impl Store {
@@ -59,7 +70,8 @@ impl Store {
         let adds_null =
             actor.api().mode(&container) == Mode::ReplaceNull && matches!(what, Remove::Current(_));
         let event = self.announce(&container, path, what.action(), || actor.origin()).await?;
-        let deletion = event.settle(self.remove_announced(actor, &container, path, what).await).await?;
+        let deletion =
+            event.settle(self.remove_with_failed_writes(actor, &container, path, what).await).await?;
         Ok(Deletion { version: deletion.version.filter(|_| !adds_null), ..deletion })
     }
 
@@ -83,6 +95,32 @@ impl Store {
 
         let removal = Removal { promote: actor.api() == Api::S3, bypass };
         self.delete_versions(path, container.policy, ids, removal).await
+    }
+
+    /// A removal that finds nothing writes nothing, so a write that had failed could still take effect after it.
+    async fn remove_with_failed_writes(
+        self: &Arc<Self>,
+        actor: &dyn Actor,
+        container: &Directory,
+        path: &ObjectPath,
+        what: Remove,
+    ) -> Result<Deletion, WriteError> {
+        let again = what.if_unconditional();
+        let removed = self.remove_announced(actor, container, path, what).await;
+        let found_nothing = matches!(
+            removed,
+            Ok(Deletion { existed: false, marker: false, .. }) | Err(WriteError::Store(StoreError::NoObject))
+        );
+        let Some(again) = again.filter(|_| found_nothing) else { return removed };
+
+        Box::pin(async move {
+            let register = Register::of(self, path, container.policy).map_err(StoreError::from)?;
+            if register.supersede_failed_writes().await? {
+                return self.remove_announced(actor, container, path, again).await;
+            }
+            removed
+        })
+        .await
     }
 
     async fn remove_announced(
