@@ -119,7 +119,8 @@ pub enum DiskError {
     /// The disk is of another machine or slot.
     #[error(
         "device {device}: the disk at {path} is {found_device} of node {found_node}. Mount each disk at \
-         its original path. If the disk of {device} is gone, mount an empty one for `kodiak device replace {device}`"
+         its original path, or undo a change of cluster.node or storage.devices in kodiak.toml. If the disk of \
+         {device} is gone, mount an empty one for `kodiak device replace {device}`"
     )]
     OtherSlot {
         /// The slot.

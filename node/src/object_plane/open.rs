@@ -166,7 +166,10 @@ async fn open(
     Box::pin(verify::policies::check(settings, &placement, &node)).await?;
     gate.adopt(1, async || anyhow::Ok(())).await?;
     let nodes = fenced::nodes(&name, &node, &gate, 1);
-    let store = Store::new(placement.clone(), &nodes, clock)?;
+    let store = Store::new(placement.clone(), &nodes, clock).context(
+        "the rings do not fit this node. Correct cluster.node or storage.devices in kodiak.toml, or put the original \
+         ring files back",
+    )?;
     store.set_encryption(settings.proxy.encryption.clone(), &key_bytes(settings)?)?;
     let map = store.current_map();
     standalone_rings::adopt(&node, &name, &placement, &map).await?;

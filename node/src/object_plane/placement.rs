@@ -36,7 +36,13 @@ pub fn placement(settings: &Settings) -> Result<Placement> {
                 let protection = cluster.protection.get(index).copied().unwrap_or_default();
                 let mode = cluster.mode.get(index).copied().unwrap_or_default();
                 let policy = Policy { name: name.clone(), mode, ..Policy::new(ring(path)?, protection) };
-                policy.check().with_context(|| format!("invalid policy for ring {}", path.display()))?;
+                policy.check().with_context(|| {
+                    format!(
+                        "invalid policy for ring {}. Correct cluster.object_rings, cluster.protection or cluster.mode \
+                         in kodiak.toml, or put the original ring file back",
+                        path.display()
+                    )
+                })?;
                 Ok(policy)
             })
             .collect::<Result<_>>()?,

@@ -25,7 +25,11 @@ pub(crate) struct WrongKey(pub PathBuf);
 
 impl fmt::Display for WrongKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} does not decrypt this cloud's database. {CURE}", self.0.display())
+        write!(
+            f,
+            "{} does not decrypt this cloud's database. Check identity.master_key. {CURE}",
+            self.0.display()
+        )
     }
 }
 
