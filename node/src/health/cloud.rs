@@ -49,6 +49,13 @@ impl CloudSource {
                     count(volumes, "volume")
                 )));
             }
+            for (backend, volumes) in risks.unserved_volumes {
+                cloud.shared.push(Code::BACKEND_DOWN.finding(format!(
+                    "Backend {backend} is down, so its {} cannot be used. Start its node, mount its storage, or undo a \
+                     change of volume.host or [volume.backend] in kodiak.toml.",
+                    count(volumes, "volume")
+                )));
+            }
             for backend in risks.unknown_backends {
                 cloud.shared.push(Code::LOCAL_VOLUMES.finding(format!(
                     "Backend {backend} runs an older release, so whether its volumes have replicas is unknown."

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::BoxFuture;
-use kodiak_service::db::{Database, Select, row};
+use kodiak_service::db::{Connection, Database, Select, row};
 use kodiak_service::{Result, values};
 use serde_json::Value;
 
@@ -25,6 +25,8 @@ pub struct Risks {
     pub unknown_backends: Vec<String>,
     /// `object` back ends that have attached volumes and no peer, so that flushed writes go to a local log first.
     pub backends_with_write_logs: Vec<String>,
+    /// The number of volumes on each back end that has stopped its heartbeats, unless a peer can take them over.
+    pub unserved_volumes: BTreeMap<String, usize>,
     /// Why a volume's schedule creates no backups, by volume ID.
     pub stopped_schedules: BTreeMap<String, String>,
 }
@@ -59,10 +61,27 @@ pub fn risks(database: &Database) -> BoxFuture<'_, Result<Risks>> {
             }
         }
 
+        risks.unserved_volumes = unserved_volumes(&mut db, &backends).await?;
         for message in stop_messages(&mut db).await? {
             let reason = message.user_message.trim_start_matches(STOPPED_PREFIX).to_owned();
             risks.stopped_schedules.insert(message.resource_id, reason);
         }
         Ok(risks)
     })
+}
+
+async fn unserved_volumes(db: &mut Connection, backends: &[Service]) -> Result<BTreeMap<String, usize>> {
+    let is_served = |backend: &Service| {
+        backend.is_up() || backends.iter().any(|peer| peer.is_up() && peer.shares_storage_with(backend))
+    };
+
+    let mut unserved = BTreeMap::new();
+    for backend in backends.iter().filter(|backend| !is_served(backend)) {
+        let sql = "SELECT COUNT(*) AS number FROM volumes WHERE host = $1";
+        let Some(found) = row(db, sql, values![backend.pool()]).await? else { continue };
+        if let number @ 1.. = found.get::<i64>("number")? {
+            unserved.insert(backend.host.clone(), number as usize);
+        }
+    }
+    Ok(unserved)
 }
