@@ -135,7 +135,8 @@ pub enum DiskError {
     /// Another disk was in the slot.
     #[error(
         "device {device}: the disk at {path} has been swapped (found {found}, expected {known}). Mount the \
-         original disk, or an empty one for `kodiak device replace {device}`"
+         original disk, or an empty one for `kodiak device replace {device}`. If the disk is the right one, put this \
+         node's list of disks (devices.json or devices-*.json) back"
     )]
     OtherDisk {
         /// The slot.

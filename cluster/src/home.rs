@@ -63,8 +63,8 @@ pub enum HomeError {
     Change(#[from] ChangeError),
     /// The certificate names another node than the configuration.
     #[error(
-        "{path} belongs to node {found}, but the configuration is for {expected}: use the certificate and \
-         configuration of the same node"
+        "{path} belongs to node {found}, but the configuration is for {expected}: correct cluster.node in \
+         kodiak.toml, or use the certificate and configuration of the same node"
     )]
     OtherNode {
         /// The certificate.

@@ -22,8 +22,10 @@ pub fn placement(settings: &Settings) -> Result<Placement> {
         let map = member::stored_map(folder, &cluster.node)?;
         return Ok(map.placement(member_key(settings, &map)?)?);
     }
-    let ring =
-        |path: &Path| Ring::load(path).with_context(|| format!("cannot use the ring {}", path.display()));
+    let ring = |path: &Path| {
+        let cure = "Put the file back, correct its path in kodiak.toml, or run `kodiak recovery restore`";
+        Ring::load(path).with_context(|| format!("cannot use the ring {}. {cure}", path.display()))
+    };
     let named = |path: &Option<PathBuf>, name: &str| {
         ring(path.as_ref().with_context(|| format!("cluster.{name} is missing in the configuration"))?)
     };

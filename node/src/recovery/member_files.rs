@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use kodiak_cluster::Home;
 use kodiak_cluster::disk::{IDENTITY, Identity, Slot};
 use kodiak_storage_api::checked_json;
@@ -13,6 +13,11 @@ use crate::object_plane::placement;
 
 /// `slots` are the devices that respond.
 pub fn restore(settings: &Settings, folder: &Path, slots: &[Slot]) -> Result<()> {
+    ensure!(
+        folder.is_dir(),
+        "cannot find the directory {}. Put it back, correct cluster.folder in kodiak.toml, or run `kodiak recovery restore`",
+        folder.display()
+    );
     let home = Home::new(folder);
     let node = &settings.cluster.node;
     let state = own_state(settings, folder, slots)?;
