@@ -18,6 +18,7 @@ pub mod audit;
 pub mod bootstrap;
 pub mod checkpoint;
 pub mod classes;
+pub mod cleanup;
 mod clock;
 pub mod config;
 pub mod control_plane;

@@ -41,6 +41,8 @@ pub enum Query {
     Observe(String),
     /// The response is a [`crate::classes::review::Stock`], or the text of an error.
     Stock,
+    /// The response describes what the member has released, or is the text of an error.
+    ConfirmCleanup,
 }
 
 impl Query {
@@ -49,7 +51,9 @@ impl Query {
         let peer = Peer { name: member.name.clone(), address: member.address, key: Some(member.key) };
         let text = serde_json::to_string(&self)?;
         let response = match self {
-            Query::Survey(_) | Query::Stock => peers.query_within(&peer, text, SURVEY_TIMEOUT).await?,
+            Query::Survey(_) | Query::Stock | Query::ConfirmCleanup => {
+                peers.query_within(&peer, text, SURVEY_TIMEOUT).await?
+            }
             _ => peers.query(&peer, text).await?,
         };
         Ok(response.map(|text| serde_json::from_str(&text)).transpose()?)
@@ -76,6 +80,9 @@ impl Sources {
             Query::RootKey(theirs) => serde_json::to_string(&self.root_key.hear(theirs).await),
             Query::Observe(question) => self.observer.respond(&question),
             Query::Stock => serde_json::to_string(&self.stock().await.map_err(|error| format!("{error:#}"))),
+            Query::ConfirmCleanup => {
+                serde_json::to_string(&self.confirm_own_cleanup().await.map_err(|error| format!("{error:#}")))
+            }
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
             Query::UnlistedLoss(subject) => {

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use kodiak_node::cleanup::Confirmation;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::health::UnlistedLoss;
 use kodiak_node::local::{self, NOT_RUNNING, Request};
-use kodiak_node::output::say;
+use kodiak_node::output::{complain, say};
 use kodiak_proxy::store::{Finding, Inspection};
 use serde_json::json;
 
@@ -35,6 +36,9 @@ pub struct Check {
     /// Stop reporting that disks were given up which may have had the last copy of some writes.
     #[arg(long)]
     accept_loss: bool,
+    /// Let a stopped cleanup delete the data without an owner that `kodiak status` reports now.
+    #[arg(long)]
+    confirm_cleanup: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -46,6 +50,13 @@ pub fn run(arguments: Check) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     if arguments.accept_loss {
         UnlistedLoss::accept(&settings)?;
+    }
+    let confirmed = if arguments.confirm_cleanup { confirm_cleanup(&settings)? } else { Vec::new() };
+    if arguments.confirm_cleanup && !arguments.json {
+        confirmed.iter().for_each(|message| say!("{message}"));
+        if confirmed.is_empty() {
+            say!("No cleanup is waiting for a confirmation.");
+        }
     }
     let unlisted = UnlistedLoss::messages(&settings);
 
@@ -64,6 +75,7 @@ pub fn run(arguments: Check) -> Result<()> {
     if arguments.json {
         let totals = json!({
             "checked": checked, "lost": lost, "damaged": damaged, "complete": unknown == 0, "unlisted_losses": unlisted,
+            "confirmed_cleanups": confirmed,
         });
         say!("{}],{}", opening.unwrap_or_default(), &totals.to_string()[1..]);
     } else {
@@ -84,4 +96,17 @@ pub fn run(arguments: Check) -> Result<()> {
         0 => Ok(()),
         _ => std::process::exit(2),
     }
+}
+
+/// Returns a sentence for each cleanup that may continue.
+fn confirm_cleanup(settings: &Settings) -> Result<Vec<String>> {
+    let nodes: Vec<Confirmation> = local::ask(settings, &Request::ConfirmCleanup)?.context(NOT_RUNNING)?;
+    let mut confirmed = Vec::new();
+    for Confirmation { node, released } in nodes {
+        match released {
+            Ok(all) => confirmed.extend(all.iter().map(|what| format!("Confirmed on node {node}: {what}."))),
+            Err(error) => complain(format_args!("Warning: cannot confirm on node {node}: {error}.")),
+        }
+    }
+    Ok(confirmed)
 }

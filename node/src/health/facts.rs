@@ -74,6 +74,7 @@ impl Sources {
             Instant::now(),
         ));
         facts.findings.extend(moves::failed_transition(&self.losses.store));
+        facts.findings.extend(self.cleanup_findings().await);
         if self.losses.store.has_failing_folds() {
             let problem = "it cannot complete some versioned PUTs. Check its log and its devices";
             facts.findings.push(Code::NODE_PROBLEM.finding(problem.to_owned()));

@@ -77,6 +77,7 @@ codes! {
     TRANSFER_FAILING = "transfer-failing", Degraded;
     MOVE_FAILING = "move-failing", Degraded;
     APPLY_FAILING = "apply-failing", Degraded;
+    CLEANUP_HELD = "cleanup-held", Degraded;
     NODE_PROBLEM = "node-problem", Degraded;
     STATE_UNKNOWN = "state-unknown", Degraded;
     NO_REDUNDANCY = "no-redundancy", Unprotected;

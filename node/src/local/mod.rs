@@ -51,6 +51,8 @@ pub enum Request {
     Stock,
     /// The result is the clock's remaining problem.
     ConfirmClock,
+    /// The result is a [`crate::cleanup::Confirmation`] for each node.
+    ConfirmCleanup,
     /// Writes a checkpoint. The result is its head.
     Checkpoint,
     /// Changes the node and the configuration in this data folder. The result is the number of partitions that must

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::{Contents, Line, Request, Status, socket_name};
 use crate::audit;
+use crate::cleanup::Confirmation;
 use crate::config::settings::Settings;
 use crate::metrics::Sources;
 use crate::object_plane::devices::Devices;
@@ -115,6 +116,7 @@ async fn perform(stream: &mut UnixStream, sources: &Arc<Sources>, devices: &Devi
             audit::record_command(uid, ("ConfirmClock", String::new()), Ok(true)).await;
             json!(sources.time.problem())
         }
+        Request::ConfirmCleanup => json!(confirm_cleanup(sources, uid).await?),
         Request::Record { action, resource, has_failed } => {
             let error = anyhow::anyhow!("the command failed");
             audit::record_command(uid, (&action, resource), if has_failed { Err(&error) } else { Ok(true) })
@@ -128,6 +130,12 @@ async fn perform(stream: &mut UnixStream, sources: &Arc<Sources>, devices: &Devi
             json!(moving?)
         }
     })
+}
+
+async fn confirm_cleanup(sources: &Sources, uid: u32) -> Result<Vec<Confirmation>> {
+    let confirmed = sources.confirm_cleanup().await;
+    audit::record_command(uid, ("ConfirmCleanup", String::new()), confirmed.as_ref().map(|_| true)).await;
+    confirmed
 }
 
 async fn contents(Devices { store, .. }: &Devices<'_>) -> Result<Contents> {

@@ -160,6 +160,7 @@ const OPERATIONS: &[(&[&str], Verb, &[Slot])] = &[
     (&["BootstrapIdentity"], RESTORE, &[Resource(t("user"))]),
     (&["ApplyFile"], APPLY, &[Resource(t("file"))]),
     (&["ReloadSettings"], RELOAD, &[]),
+    (&["ConfirmCleanup"], CONFIRM_CLEANUP, &[]),
     (&["ConfirmClock"], CONFIRM_CLOCK, &[]),
     (&["EnableLan"], ENABLE_LAN, &[]),
     (&["DisableLan"], DISABLE_LAN, &[]),

@@ -177,6 +177,8 @@ pub const REBALANCE: Verb =
     verb(t("{user} rebalanced the cluster"), t("{user} tried to rebalance the cluster"));
 pub const RELOAD: Verb =
     verb(t("{user} reloaded the configuration"), t("{user} tried to reload the configuration"));
+pub const CONFIRM_CLEANUP: Verb =
+    verb(t("{user} confirmed a cleanup"), t("{user} tried to confirm a cleanup"));
 pub const CONFIRM_CLOCK: Verb =
     verb(t("{user} confirmed the node's clock"), t("{user} tried to confirm the node's clock"));
 pub const DECLARE_STOPPED: Verb =

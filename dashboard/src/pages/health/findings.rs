@@ -39,6 +39,7 @@ const TITLES: &[(&str, Text)] = &[
     ("checkpoint-failing", t("Checkpoints need attention")),
     ("move-failing", t("Objects cannot move to their storage policy")),
     ("transfer-failing", t("An import or replication needs attention")),
+    ("cleanup-held", t("A cleanup has stopped")),
     ("node-problem", t("A node reports a problem")),
     ("state-unknown", t("Part of the state is unknown")),
     ("no-redundancy", t("Objects have no redundancy")),
