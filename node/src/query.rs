@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kodiak_cluster::{Member, Peer, TlsPeers};
+use kodiak_storage_api::{BlockKey, ObjectPath};
 use kodiak_storage_node::repair::survey::Scope;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,8 @@ pub enum Query {
     Stock,
     /// The response describes what the member has released, or is the text of an error.
     ConfirmCleanup,
+    /// Carries a block and its stored owner. The response says whether it is orphaned, or is `None` in doubt.
+    IsOrphan(BlockKey, ObjectPath),
 }
 
 impl Query {
@@ -51,7 +54,7 @@ impl Query {
         let peer = Peer { name: member.name.clone(), address: member.address, key: Some(member.key) };
         let text = serde_json::to_string(&self)?;
         let response = match self {
-            Query::Survey(_) | Query::Stock | Query::ConfirmCleanup => {
+            Query::Survey(_) | Query::Stock | Query::ConfirmCleanup | Query::IsOrphan(..) => {
                 peers.query_within(&peer, text, SURVEY_TIMEOUT).await?
             }
             _ => peers.query(&peer, text).await?,
@@ -82,6 +85,9 @@ impl Sources {
             Query::Stock => serde_json::to_string(&self.stock().await.map_err(|error| format!("{error:#}"))),
             Query::ConfirmCleanup => {
                 serde_json::to_string(&self.confirm_own_cleanup().await.map_err(|error| format!("{error:#}")))
+            }
+            Query::IsOrphan(block, owner) => {
+                serde_json::to_string(&Box::pin(self.losses.store.is_orphan(block, owner)).await)
             }
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),

@@ -64,6 +64,8 @@ pub struct Report {
     pub can_survey: bool,
     /// It serves no S3 or Swift requests.
     pub lacks_proxy: bool,
+    /// Whether orphaned blocks wait for the operator. `None` up to release 0.4.0, which checks no blocks for other members.
+    pub holds_blocks: Option<bool>,
 }
 
 impl Report {
@@ -190,6 +192,7 @@ impl Sources {
             has_write_affinity: self.probe.has_write_affinity,
             can_survey: true,
             lacks_proxy: !self.roles.has(Role::Proxy),
+            holds_blocks: Some(self.losses.store.holds_blocks()),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }

@@ -294,6 +294,7 @@ impl Server<'_> {
         if let Some(member) = &self.member {
             member.register().await;
         }
+        crate::cleanup::blocks::connect(&self.store, &self.sources);
         let Sources { node, jobs, .. } = &*self.sources;
         jobs::start(self.settings, &self.store, node, jobs, &self.stop.subscribe());
     }

@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use kodiak_storage_api::{
-    Assignment, Clock, DeviceIndex, Holding, Item, ItemKey, NodeError, Partitions, Timestamp, Tree,
+    Assignment, BlockKey, Clock, DeviceIndex, Holding, Item, ItemKey, NodeError, Partitions, Timestamp, Tree,
 };
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -27,7 +27,7 @@ use crate::engine::health::Failure;
 use crate::engine::index_location::IndexSettings;
 use crate::maintenance::Maintenance;
 use crate::monitor;
-use crate::object::sweep::Snapshots;
+use crate::object::sweep::{self, Snapshots};
 use crate::repair::RepairSettings;
 use crate::repair::on_demand::OnDemand;
 use crate::replica::audit::{AuditCursor, Audited};
@@ -332,6 +332,21 @@ impl Node {
     /// anything is written, and only if no other node may hold records that name this one's blocks.
     /// Deletes nothing while a device is out, because that device may hold such records.
     pub fn sweep_orphans(&self) -> std::io::Result<()> {
+        self.start_sweeper(|device, blocks| sweep::delete(device, blocks).map(|()| true))
+    }
+
+    /// Like [`Node::sweep_orphans`], but deletes nothing. It passes the blocks to `found`, until that returns false.
+    pub fn find_orphans(
+        &self,
+        mut found: impl FnMut(&[BlockKey]) -> bool + Send + 'static,
+    ) -> std::io::Result<()> {
+        self.start_sweeper(move |_, blocks| Ok(found(blocks)))
+    }
+
+    fn start_sweeper(
+        &self,
+        found: impl FnMut(&Device, &[BlockKey]) -> Result<bool, NodeError> + Send + 'static,
+    ) -> std::io::Result<()> {
         if self.damaged {
             tracing::warn!("skipping orphaned block cleanup: some log records are damaged");
             return Ok(());
@@ -345,11 +360,11 @@ impl Node {
             let snapshots = Snapshots::take(&devices);
             // Whoever waits has gone if this fails.
             let _ = taken.send(());
-            match snapshots.sweep() {
+            match snapshots.sweep(found) {
                 Ok(0) => {}
-                Ok(blocks) => tracing::info!(blocks, "deleted orphaned blocks of interrupted uploads"),
+                Ok(blocks) => tracing::info!(blocks, "found orphaned blocks of interrupted uploads"),
                 Err(_) if devices.iter().any(|device| device.stopping()) => {}
-                Err(error) => tracing::warn!(%error, "failed to delete orphaned blocks"),
+                Err(error) => tracing::warn!(%error, "failed to sweep orphaned blocks"),
             }
         };
         self.spawn("sweeper", sweep)?;

@@ -1,5 +1,7 @@
 //! Cleanups that have stopped before they deleted an implausible share of the data, and the operator's confirmation.
 
+pub(crate) mod blocks;
+
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
@@ -27,12 +29,14 @@ impl Sources {
     /// The cleanups that have stopped on this node.
     pub(crate) async fn cleanup_findings(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
+        findings.extend(blocks::findings(&self.losses.store));
         findings
     }
 
     /// Releases what this node's findings report now, and describes it.
     pub(crate) async fn confirm_own_cleanup(&self) -> Result<Vec<String>> {
         let mut released = Vec::new();
+        released.extend(blocks::confirm(&self.losses.store).await);
         Ok(released)
     }
 

@@ -177,7 +177,9 @@ async fn open(
     if !standalone_rings::needs_repair(&node, &map).await {
         forget_last_pass(&node.local_devices()).context("cannot reset the repair state")?;
         // Every record is on this node, and no block is anywhere else.
-        node.sweep_orphans().context("cannot start the orphan block sweeper")?;
+        let store = Arc::downgrade(&store);
+        node.find_orphans(move |blocks| store.upgrade().is_some_and(|store| store.note_unreferenced(blocks)))
+            .context("cannot start the orphan block sweeper")?;
     }
     Ok(ObjectPlane { store, node, jobs, member: None, time, mirror, gate, witness })
 }

@@ -1,7 +1,7 @@
 //! Blocks that no record names: those of uploads that a crash or a failure interrupted.
 //!
-//! Each node looks at the blocks on its own devices. A block is deleted when it is older than [`GRACE`] and
-//! no record names its upload. Why that never takes a block in use:
+//! Each node looks at the blocks on its own devices. A block is an orphan when it is older than [`GRACE`] and
+//! no record names its upload. The [`brake`] then decides when it is deleted. Why no block in use is an orphan:
 //!
 //! - *Who may name it.* The upload's owner says: the record at the owner's path, a version of that object,
 //!   and for a part of a multipart upload the object (or version of it) that it was for. Records take
@@ -30,8 +30,12 @@
 //! - *In doubt nothing is deleted:* too few replicas answer (in a policy that is `available`, any device that
 //!   may have the record; such containers keep no versions), an owner of an unknown kind, a change meanwhile.
 
+mod brake;
 mod collector;
+mod marks;
 mod owner;
+mod probe;
+mod review;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -43,7 +47,10 @@ use kodiak_storage_api::{
 };
 use tokio::time::Instant;
 
+pub(super) use brake::Brake;
+pub use brake::{CleanupHold, CleanupHost, PeerState};
 pub use collector::{Collector, GarbageCursor};
+pub use marks::Orphans;
 pub(super) use owner::{owner, stored_owner};
 use owner::{parse, read_owner, upload_of};
 
@@ -56,6 +63,8 @@ use super::{Store, StoreError, Weakness};
 pub const GRACE: Duration = Duration::from_secs(24 * 3600);
 /// Uploads that take longer are refused.
 pub(super) const MAX_UPLOAD: Duration = Duration::from_secs(12 * 3600);
+/// Blocks of one page.
+const PAGE: usize = 500;
 /// What is known of owners is kept for so many, and so long.
 const OWNERS: usize = 4096;
 const OWNERS_FOR: Duration = Duration::from_secs(300);
@@ -68,13 +77,23 @@ pub(crate) const COMPLETING: &str = "x-object-sysmeta-s3-upload-completing";
 /// What owners' records name, for a while.
 struct Owners {
     known: HashMap<(ObjectPath, PolicyIndex), Option<Named>>,
+    /// Whether this node finds the records of each policy.
+    probes: HashMap<PolicyIndex, bool>,
+    /// The device whose blocks are checked, if it is this node's.
+    local: Option<Replica>,
     since: Instant,
+}
+
+impl Owners {
+    fn new(local: Option<Replica>) -> Owners {
+        Owners { known: HashMap::new(), probes: HashMap::new(), local, since: Instant::now() }
+    }
 }
 
 /// The blocks of a partition that one collection decides on, by the time of their write in microseconds.
 struct Window {
     written: std::ops::Range<u64>,
-    /// The oldest block that was too young or in doubt, or [`u64::MAX`].
+    /// The oldest block that was too young, in doubt or orphaned, or [`u64::MAX`].
     undecided: u64,
 }
 
@@ -106,40 +125,56 @@ impl Store {
         })
     }
 
-    async fn collect_page(
+    /// The orphans among the blocks in the window, with their sizes.
+    async fn find_orphans(
         &self,
         local: &Replica,
-        keys: Vec<BlockKey>,
+        keys: &[BlockKey],
         window: &mut Window,
         owners: &mut Owners,
-    ) -> Result<u64, StoreError> {
+    ) -> Result<Vec<(BlockKey, u32)>, StoreError> {
         if keys.is_empty() {
-            return Ok(0);
+            return Ok(Vec::new());
         }
-        let infos = local.node.block_infos(local.device, keys.clone()).await?;
+        let infos = local.node.block_infos(local.device, keys.to_vec()).await?;
 
-        let mut garbage = Vec::new();
-        for (key, info) in keys.into_iter().zip(infos) {
+        let mut orphans = Vec::new();
+        for (key, info) in keys.iter().zip(infos) {
             let Some(info) = info.filter(|info| info.written.micros() >= window.written.start) else {
                 continue;
             };
             let written = info.written.micros();
             let verdict = if written < window.written.end {
-                self.is_garbage(&key, info.owner, owners).await
+                self.is_garbage(key, info.owner, owners).await
             } else {
                 None
             };
-            match verdict {
-                Some(false) => {}
-                Some(true) if self.delete_others(local, key).await => garbage.push(key),
-                _ => window.undecided = window.undecided.min(written),
+            if verdict != Some(false) {
+                window.undecided = window.undecided.min(written);
+            }
+            if verdict == Some(true) {
+                orphans.push((*key, info.len));
             }
         }
-        let count = garbage.len() as u64;
-        if count > 0 {
-            local.node.delete_blocks(local.device, garbage).await?;
+        Ok(orphans)
+    }
+
+    /// Deletes blocks with their copies, and returns those that are gone.
+    async fn delete_orphans(
+        &self,
+        local: &Replica,
+        orphans: Vec<BlockKey>,
+    ) -> Result<Vec<BlockKey>, StoreError> {
+        let mut last_copies = Vec::new();
+        for key in orphans {
+            if self.delete_others(local, key).await {
+                last_copies.push(key);
+            }
         }
-        Ok(count)
+        if !last_copies.is_empty() {
+            local.node.delete_blocks(local.device, last_copies.clone()).await?;
+        }
+        Ok(last_copies)
     }
 
     /// Of the extents that a version of `path` left behind, those that no part of an upload names. A completion that
@@ -273,29 +308,55 @@ impl Store {
 
     /// `None` in doubt.
     async fn is_garbage(&self, key: &BlockKey, stored: ObjectPath, owners: &mut Owners) -> Option<bool> {
+        if !self.has_key_of(key) {
+            return None;
+        }
         let (owner, policy) = read_owner(stored, key.policy);
         for settle in [false, true] {
             let named = self.named_by(&owner, policy, settle, owners).await?;
-            if named.settled || named.uploads.contains(&key.data) {
-                let is_unnamed = !named.uploads.contains(&key.data);
-                let is_certain =
-                    !is_unnamed || self.would_find_every_name(&owner, policy).await.unwrap_or(false);
-                return is_certain.then_some(is_unnamed);
+            if named.uploads.contains(&key.data) {
+                return Some(false);
+            }
+            if named.settled {
+                let is_certain = self.has_just_found_records(policy, owners).await
+                    && self.would_find_every_name(key, &owner, policy).await.unwrap_or(false);
+                return is_certain.then_some(true);
             }
         }
         None
     }
 
+    /// Whether a record is known to name the block. Unlike [`Store::is_garbage`], this settles nothing.
+    async fn is_in_use(&self, key: &BlockKey, stored: ObjectPath, owners: &mut Owners) -> bool {
+        let (owner, policy) = read_owner(stored, key.policy);
+        self.named_by(&owner, policy, false, owners).await.is_some_and(|it| it.uploads.contains(&key.data))
+    }
+
+    async fn has_just_found_records(&self, policy: PolicyIndex, owners: &mut Owners) -> bool {
+        if let Some(known) = owners.probes.get(&policy) {
+            return *known;
+        }
+        // The local device comes first, because a wrong ring may not have it.
+        let mut holders = Vec::from_iter(owners.local.clone());
+        holders.extend(self.current_map().devices(Tree::Objects(policy)).into_iter().flatten().cloned());
+        let finds = Box::pin(self.finds_records(policy, &holders)).await == Some(true);
+        owners.probes.insert(policy, finds);
+        finds
+    }
+
     /// Versions are found through their listing, and a lost disk may have taken that or the object's record.
     async fn would_find_every_name(
         &self,
+        block: &BlockKey,
         owner: &ObjectPath,
         policy: PolicyIndex,
     ) -> Result<bool, StoreError> {
         let Some(object) = parse(owner).map(|(_, object)| object_of(&object)) else { return Ok(false) };
+        // The sweeper has read every version, listed or not.
+        let is_swept = self.brake.unreferenced.lock().contains(block);
         let has_one_listing =
             self.map().container_replicas(self.map().container(object.container_path())).len() == 1;
-        if has_one_listing && self.keeps_versions(&object).await? {
+        if has_one_listing && !is_swept && self.keeps_versions(&object).await? {
             return Ok(false);
         }
         let Some(head) = self.newest_of_all(&object, policy).await? else {
@@ -321,7 +382,7 @@ impl Store {
         owners: &mut Owners,
     ) -> Option<Named> {
         if owners.known.len() >= OWNERS || owners.since.elapsed() > OWNERS_FOR {
-            *owners = Owners { known: HashMap::new(), since: Instant::now() };
+            *owners = Owners::new(owners.local.take());
         }
         let key = (owner.clone(), policy);
         if let Some(known) = owners.known.get(&key)

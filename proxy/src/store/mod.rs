@@ -75,7 +75,7 @@ pub(crate) use events::{
 };
 pub use events::{DEFAULT_BACKLOG, DeliveryError, EventSender, Webhook};
 pub(crate) use garbage::COMPLETING;
-pub use garbage::{Collector, GarbageCursor};
+pub use garbage::{CleanupHold, CleanupHost, Collector, GarbageCursor, Orphans, PeerState};
 pub use integrity::{Finding, Inspection};
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use lifecycle::LifecycleSettings;
@@ -221,6 +221,7 @@ pub struct Store {
     events: events::Events,
     transfers: transfer::Transfers,
     moves: moves::Moves,
+    brake: garbage::Brake,
     pub(crate) bucket_logs: crate::logging::Buffer,
     unlimited: quota::Unlimited,
     reaper: ArcSwap<ReaperSettings>,
@@ -337,6 +338,7 @@ impl Store {
             events: events::Events::default(),
             transfers: Default::default(),
             moves: Default::default(),
+            brake: garbage::Brake::default(),
             bucket_logs: Default::default(),
             unlimited: quota::Unlimited::default(),
             reaper: ArcSwap::default(),

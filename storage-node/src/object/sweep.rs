@@ -1,9 +1,9 @@
-//! Deleting orphans: blocks that no record names, because a crash interrupted their upload.
+//! Finding orphans: blocks that no record names, because a crash interrupted their upload.
 //!
 //! A node that has just been opened has no upload under way. What no record names then, none ever will:
 //! records take extents over from each other (a completed multipart upload from its parts), but only from
 //! records that are there. So snapshots of all indexes, taken before the first request, say which blocks
-//! are orphans, and what is written meanwhile need not be looked at. In doubt nothing is deleted.
+//! are orphans, and what is written meanwhile need not be looked at. In doubt nothing is an orphan.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -35,9 +35,12 @@ impl<'d> Snapshots<'d> {
         Snapshots(devices.iter().map(|device| (device, device.shared.applier.index.snapshot())).collect())
     }
 
-    /// Deletes the orphans of all devices; how many blocks they were.
-    pub fn sweep(&self) -> Result<u64, NodeError> {
-        let mut deleted = 0;
+    /// Passes the orphans of all devices to `found`, until it returns false. Returns their number.
+    pub fn sweep(
+        &self,
+        mut found: impl FnMut(&Device, &[BlockKey]) -> Result<bool, NodeError>,
+    ) -> Result<u64, NodeError> {
+        let mut count = 0;
         for (device, snapshot) in &self.0 {
             let mut after = None;
             loop {
@@ -50,13 +53,15 @@ impl<'d> Snapshots<'d> {
                 blocks.retain(|block| unnamed.contains(&block.data));
                 for some in blocks.chunks(BLOCKS_AT_ONCE) {
                     self.ensure_running()?;
-                    delete(device, some)?;
+                    count += some.len() as u64;
+                    if !found(device, some)? {
+                        return Ok(count);
+                    }
                 }
-                deleted += blocks.len() as u64;
                 after = last;
             }
         }
-        Ok(deleted)
+        Ok(count)
     }
 
     /// Ends the sweep when any device stops or fails.
@@ -162,7 +167,7 @@ fn named_by(device: &Device, key: &[u8], entry: &ObjectEntry) -> Result<Vec<Data
     })
 }
 
-fn delete(device: &Device, blocks: &[BlockKey]) -> Result<(), NodeError> {
+pub fn delete(device: &Device, blocks: &[BlockKey]) -> Result<(), NodeError> {
     let (done, answer) = oneshot::channel();
     device.send_blocking(Request::DeleteBlocks(blocks.to_vec(), done))?;
     answer.blocking_recv().unwrap_or(Err(NodeError::Unavailable("stopped".into())))

@@ -13,7 +13,6 @@ mod histories;
 mod index_power;
 mod linearizable;
 mod manifest;
-mod orphans;
 mod policies;
 mod queue;
 mod reaper;

@@ -1,5 +1,6 @@
 //! Deleted accounts: what they answer, and that nothing of them is left, however often the store dies.
 
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -7,9 +8,24 @@ use bytes::Bytes;
 use http::Method;
 use kodiak_tests::{Client, Store};
 
-use crate::orphans::{MIB, on_disk, pattern};
-
+const MIB: usize = 1 << 20;
 const OBJECTS: usize = 300;
+
+/// Bytes that the volumes of all devices take on the disk.
+fn on_disk(store: &Store) -> Result<usize> {
+    let mut blocks = 0;
+    for device in 1..=3 {
+        for entry in std::fs::read_dir(store.folder().join(format!("d{device}/volumes")))? {
+            // One may have been removed since it was listed.
+            blocks += entry?.metadata().map_or(0, |file| file.blocks());
+        }
+    }
+    Ok(blocks as usize * 512)
+}
+
+fn pattern(seed: u8, mebibytes: usize) -> Bytes {
+    (0..mebibytes * MIB).map(|at| (at / 7) as u8 ^ seed).collect::<Vec<u8>>().into()
+}
 
 /// Slows the reaper down, so that it can be killed; volumes take no room ahead, which would count as left behind.
 fn slowed(text: String) -> String {

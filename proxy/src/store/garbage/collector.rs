@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{GRACE, Owners, Window};
+use super::brake::DeviceBrake;
+use super::review::Review;
+use super::{GRACE, Owners, PAGE, Window};
 use crate::store::{Store, StoreError};
 
 /// From the end of a round to the next, and from the start to the first.
 const REST: Duration = Duration::from_secs(3600);
-/// Blocks of one page.
-const PAGE: usize = 500;
 /// Rest before each round, however long ago the last one was.
 const PAUSE: Duration = Duration::from_secs(60);
 /// How often a round keeps where it is.
@@ -39,6 +39,13 @@ struct Checked {
 
 /// A list, because JSON has no structured keys.
 type History = Vec<((Tree, Partition), Checked)>;
+
+/// What a scan does with the orphans that it finds.
+#[derive(Clone, Copy)]
+enum Action<'a> {
+    Mark(&'a DeviceBrake),
+    Delete,
+}
 
 /// Where a collection goes on, and when the last one ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -72,10 +79,11 @@ impl Store {
     ) {
         for device in devices {
             let (collector, mut stop) = (self.collector(node, device, (jobs, rate)), stop.clone());
+            let device = device.clone();
             tokio::spawn(async move {
                 tokio::select! {
                     _ = stop.changed() => {}
-                    () = collector.keep() => {}
+                    () = collector.keep(&device) => {}
                 }
             });
         }
@@ -100,7 +108,7 @@ impl Store {
 }
 
 impl Collector {
-    async fn keep(&self) {
+    async fn keep(&self, device: &LocalDevice) {
         let (kept, mut history) =
             (self.cursor.load(), HashMap::from_iter(self.history.load().unwrap_or_default()));
         let mut rest = match kept {
@@ -111,10 +119,14 @@ impl Collector {
             }
             None => REST,
         };
+        let mut at = GarbageCursor { after: None, ended: kept.map_or(0, |kept| kept.ended) };
+        let brake = self.store.open_brake(device, at.ended);
         loop {
-            tokio::time::sleep(std::mem::replace(&mut rest, REST).max(PAUSE)).await;
-            let collected = self.collect_all(GRACE, GarbageCursor::default(), &mut history).await;
-            self.job.end(collected.as_ref().err().map(ToString::to_string));
+            tokio::select! {
+                () = tokio::time::sleep(std::mem::replace(&mut rest, REST).max(PAUSE)) => {}
+                () = brake.wake.notified() => {}
+            }
+            let collected = self.pass(&brake, &mut at, &mut history).await;
             match collected {
                 Ok(0) => {}
                 Ok(blocks) => tracing::info!(blocks, "deleted orphaned blocks of interrupted uploads"),
@@ -125,14 +137,64 @@ impl Collector {
         }
     }
 
-    /// Goes over the device, from where the last collection was interrupted, if it was; how many blocks were
-    /// deleted.
+    /// Marks new orphans and deletes those that are due. Returns how many blocks were deleted.
+    async fn pass(
+        &self,
+        brake: &DeviceBrake,
+        at: &mut GarbageCursor,
+        history: &mut HashMap<(Tree, Partition), Checked>,
+    ) -> Result<u64, StoreError> {
+        let mut review = Review {
+            store: &self.store,
+            local: &self.local,
+            brake,
+            pace: &self.pace,
+            owners: Owners::new(Some(self.local.clone())),
+            now: 0,
+            deleted: 0,
+            fault: self.probe().await,
+        };
+        self.job.begin(None);
+        let mut result = Ok(());
+        if review.fault.is_none() {
+            let scanned = self.collect_all(GRACE, Action::Mark(brake), *at, history).await;
+            review.now = self.store.clock.confirmed_micros();
+            result = scanned.and(Box::pin(review.run()).await);
+        }
+
+        let Review { deleted, fault, .. } = review;
+        self.count(deleted);
+        self.job.end(fault.clone().or(result.as_ref().err().map(ToString::to_string)));
+        *brake.fault.lock() = fault;
+        // The marks come first, because a cursor that is newer makes them count as outdated.
+        at.ended = self.store.now();
+        brake.save(at.ended).await;
+        self.keep_at(at, history).await;
+        result.map(|()| deleted)
+    }
+
+    /// Describes a policy whose records on this device the node fails to find. Each check of a block probes again for itself.
+    async fn probe(&self) -> Option<String> {
+        for (policy, label) in self.store.policies().iter() {
+            if Box::pin(self.store.finds_records(policy, std::slice::from_ref(&self.local))).await
+                == Some(false)
+            {
+                return Some(format!("this node cannot find the stored objects of policy {}", label.name));
+            }
+        }
+        None
+    }
+
+    /// Deletes the device's orphans at once, from where the last collection was interrupted, if it was. Returns how many
+    /// blocks were deleted. Unlike the background job, it does not wait, judge their share or ask another node.
     ///
     /// # Errors
     /// When a partition cannot be read. The others are still collected.
     pub async fn collect(&self, grace: Duration) -> Result<u64, StoreError> {
-        let collected =
-            self.collect_all(grace, self.cursor.load().unwrap_or_default(), &mut HashMap::new()).await;
+        let mut history = HashMap::new();
+        let at = self.cursor.load().unwrap_or_default();
+        let collected = self.collect_all(grace, Action::Delete, at, &mut history).await;
+        self.keep_at(&GarbageCursor { after: None, ended: self.store.now() }, &history).await;
         self.job.end(collected.as_ref().err().map(ToString::to_string));
         collected
     }
@@ -141,6 +203,7 @@ impl Collector {
     async fn collect_all(
         &self,
         grace: Duration,
+        action: Action<'_>,
         mut at: GarbageCursor,
         history: &mut HashMap<(Tree, Partition), Checked>,
     ) -> Result<u64, StoreError> {
@@ -155,7 +218,7 @@ impl Collector {
         let left = places.partition_point(|(place, _)| at.after.is_some_and(|after| *place <= after));
         self.job.begin(Some(places.len() as u64));
         self.job.advance(left as u64);
-        let mut owners = Owners { known: HashMap::new(), since: Instant::now() };
+        let mut owners = Owners::new(Some(local.clone()));
         let (mut deleted, mut kept) = (0, Instant::now());
         let (now, grace, mut failure) = (self.store.clock.confirmed_micros(), grace.as_micros() as u64, None);
         for (place, digest) in places.into_iter().skip(left).filter(|_| now > 0) {
@@ -169,7 +232,7 @@ impl Collector {
             }
             let written = last.map_or(0, |last| last.decided)..now.saturating_sub(grace);
             let mut window = Window { written, undecided: u64::MAX };
-            match self.partition(place, &mut window, &mut owners).await {
+            match self.partition(place, action, &mut window, &mut owners).await {
                 Ok(found) => deleted += found,
                 Err(error) => {
                     failure = Some(error);
@@ -191,8 +254,12 @@ impl Collector {
                 self.keep_at(&at, history).await;
             }
         }
-        self.keep_at(&GarbageCursor { after: None, ended: self.store.now() }, history).await;
         failure.map_or(Ok(deleted), Err)
+    }
+
+    fn count(&self, deleted: u64) {
+        metrics::counter!("kodiak_garbage_blocks_total").increment(deleted);
+        self.job.count(Tally { changed: deleted, ..Tally::default() });
     }
 
     async fn keep_at(&self, at: &GarbageCursor, history: &HashMap<(Tree, Partition), Checked>) {
@@ -206,6 +273,7 @@ impl Collector {
     async fn partition(
         &self,
         (tree, partition): (Tree, Partition),
+        action: Action<'_>,
         window: &mut Window,
         owners: &mut Owners,
     ) -> Result<u64, StoreError> {
@@ -218,10 +286,24 @@ impl Collector {
                 ItemKey::Block(key) => Some(key),
                 _ => None,
             });
-            let found = self.store.collect_page(&self.local, blocks.collect(), window, owners).await?;
-            metrics::counter!("kodiak_garbage_blocks_total").increment(found);
-            self.job.count(Tally { changed: found, ..Tally::default() });
-            deleted += found;
+            let blocks = Vec::from_iter(blocks);
+            let orphans = self.store.find_orphans(&self.local, &blocks, window, owners).await?;
+            match action {
+                Action::Mark(brake) => {
+                    let now = self.store.clock.confirmed_micros();
+                    // A mark needs a confirmed time. The next scan finds the block again.
+                    if now > 0 {
+                        let mut marks = brake.marks.lock();
+                        orphans.into_iter().for_each(|(key, len)| marks.add(key, len, now));
+                    }
+                }
+                Action::Delete => {
+                    let keys = orphans.into_iter().map(|(key, _)| key).collect();
+                    let gone = self.store.delete_orphans(&self.local, keys).await?.len() as u64;
+                    self.count(gone);
+                    deleted += gone;
+                }
+            }
             match page.next {
                 Some(next) => query.after = Some(next),
                 None => return Ok(deleted),
@@ -231,52 +313,4 @@ impl Collector {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
-    use kodiak_storage_api::{Clock, DeviceIndex, ObjectPath};
-
-    use super::*;
-    use crate::store::fixture::{Fixture, POLICY, content};
-    use crate::store::{NewObject, Precondition};
-
-    const DAY: u64 = 24 * 3600 * 1_000_000;
-
-    #[tokio::test]
-    async fn a_block_is_checked_when_it_is_a_day_old_and_then_monthly() {
-        let (day, system) = (Arc::new(AtomicU64::new(0)), Arc::new(Clock::system(1)));
-        let (today, wall) = (day.clone(), system.clone());
-        let confirmed = move || system.wall_micros() + today.load(Ordering::Relaxed) * DAY;
-        let clock = Clock::with_confirmed(1, Arc::new(move || wall.wall_micros()), Arc::new(confirmed));
-        let Fixture { store, node } = Fixture::with(|store| store.clock = Arc::new(clock)).await;
-        let [early, late, kept] = ["early", "late", "kept"].map(|name| ObjectPath::new("a", "c", name));
-        for path in [&early, &late, &kept] {
-            let mut upload = store.upload(path.clone(), POLICY, true);
-            upload.write(content(1, 300_000)).await.unwrap();
-            store
-                .commit(upload.finish().await.unwrap(), NewObject::default(), Precondition::None)
-                .await
-                .unwrap();
-        }
-        let device = LocalDevice { index: DeviceIndex(0), name: "d1".into(), folder: None };
-        let collector = store.collector(&(node as _), &device, (&Jobs::new(store.shared_clock()), 1 << 30));
-        let mut history = HashMap::new();
-        let mut collect_on = async |number| {
-            day.store(number, Ordering::Relaxed);
-            collector.collect_all(GRACE, GarbageCursor::default(), &mut history).await.unwrap()
-        };
-        store.forget(&early, POLICY).await.unwrap();
-        assert_eq!([collect_on(0).await, collect_on(2).await], [0, 1]);
-        store.forget(&late, POLICY).await.unwrap();
-        assert_eq!([collect_on(4).await, collect_on(29).await, collect_on(31).await], [0, 0, 1]);
-
-        // A link whose listing of versions is gone.
-        let id = kodiak_storage_api::VersionId(store.clock.now());
-        let link = move |record: &mut kodiak_storage_api::ObjectRecord| {
-            record.layout = kodiak_storage_api::Layout::Version(id);
-            Ok(())
-        };
-        store.update_object(&kept, POLICY, link).await.unwrap();
-        assert_eq!(collect_on(62).await, 0);
-    }
-}
+mod tests;
