@@ -93,8 +93,10 @@ class Cloud:
     def start(self, nodes: list[Node], environment: dict[str, str]) -> None:
         """Waits until each node either serves or has exited."""
         for node in nodes:
-            # Without its configuration, a node would start every service.
-            first_start = () if node.config.exists() else ("--services", "image,volume")
+            # Without its configuration, a node learns of its disks only from the command that has created it.
+            first_start = []
+            if not node.config.exists():
+                first_start = ["--services", "image,volume", "--device", *self._disks_of(node)]
             node.spawn("up", "--data", node.folder, *first_start, **environment)
         for node in nodes:
             wait_until(f"{node.name} serves or exits", lambda node=node: not node.is_running or is_serving(node))

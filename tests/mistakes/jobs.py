@@ -7,8 +7,6 @@ from framework import Node, wait_until
 
 #: Seconds after a start by which every job is due. The audit of chunks is the last.
 FIRST_PASS = 3601
-#: How long a pass may take.
-SECONDS = 20
 #: These jobs poll a queue every few seconds, and record a pass only if it has work.
 QUEUES = {"expire", "totals", "free", "reap", "rows"}
 PASSES = re.compile(r'kodiak_job_passes_total\{job="(?P<job>.*)",device="(?P<disk>.*)"\}')
@@ -38,7 +36,7 @@ def wait_for_jobs(node: Node) -> dict[str, float]:
         return waiting if has_audited_chunks(node, values) else [*waiting, "the audit of chunks"]
 
     values: dict[str, float] = {}
-    wait_until(f"the jobs of {node.name} have run", due, SECONDS, accept=lambda jobs: not jobs, interval=0.2)
+    wait_until(f"the jobs of {node.name} have run", due, accept=lambda jobs: not jobs, interval=0.2)
     return values
 
 

@@ -14,13 +14,13 @@ from mistakes import Mistake
 
 #: When the jobs run. Old blocks are checked again after 30 days, and a deletion can need a further check days later.
 DAYS = (36, 46)
-#: Seconds for a request, a job or a finding while the mistake lasts.
+#: Seconds for a request or a finding while the mistake lasts.
 PATIENCE = 8
 #: Seconds for everything to be readable again.
 RECOVERY = 20
 VERBS = "restore|copy|put|replace|delete|remove|move|correct|fix|set|mount|undo|run"
 #: A message names the cure if it has a command, a page of the manual or an instruction.
-CURE = re.compile(rf"`kodiak |docs/|(?:^|[.:;,] |\bor )(?:{VERBS})\b", re.IGNORECASE | re.MULTILINE)
+CURE = re.compile(rf"`kodiak |docs/|(?:^|[.:;,] |\b(?:or|and) )(?:{VERBS})\b", re.IGNORECASE | re.MULTILINE)
 
 
 @dataclass
@@ -78,7 +78,9 @@ class Trial:
         return [node for node in self.cloud.serving() if node in (self.cloud.nodes[0], self.cloud.victim)]
 
     def _start(self, environment: dict[str, str]) -> None:
-        self.cloud.start(self.cloud.nodes, environment)
+        # The victim is last, because another node's configuration would let it take that node's disk and ports.
+        self.cloud.start(self.cloud.nodes[:-1], environment)
+        self.cloud.start([self.cloud.victim], environment)
         for node in self.cloud.nodes:
             if node.is_running:
                 continue
