@@ -19,11 +19,13 @@
 //!   finished or undone whatever dies.
 //! - [`objects`] is what a service needs of the object store, [`elsewhere`] are others that can take its place, and [`chunks`] the large bytes that it keeps there; [`nbd`] lets
 //!   others read and write them as block devices.
+//! - [`brake`] delays and checks the deletion of data that has no owner.
 //! - [`openapi`] says to programs what is served, and [`version`] are the discovery documents; [`microversion`] is what a client asks for of
 //!   an API that changes in small steps.
 
 pub mod audit;
 pub mod body;
+pub mod brake;
 pub mod call;
 pub mod chunks;
 pub mod client;

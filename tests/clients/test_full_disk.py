@@ -450,8 +450,8 @@ def cleared(cloud):
     left = [file.name for file in cloud.volumes.iterdir()]
     down(cloud.store.data)
     with contextlib.closing(sqlite3.connect(cloud.database)) as database:
-        # What was on its way into the store is given up after a quarter of an hour.
-        database.execute("UPDATE manifests SET until = 1 WHERE until > 1")
+        # What was on its way into the store is released by its own process after a quarter of an hour.
+        database.execute("UPDATE manifests SET until = 0 WHERE until > 1")
         database.commit()
         left += [row for row, in database.execute("PRAGMA integrity_check") if row != "ok"]
         up(cloud.store.data)

@@ -25,6 +25,7 @@ KEPT = 5
 PATIENCE = 300
 # How much later it is after each start: what died with the program is given up, and what was freed is deleted.
 LATER = 20
+ABANDONED = f"freed >= {1 << 62}"
 # Makes the program's clock one that can be set.
 [CLOCK] = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
 
@@ -118,10 +119,10 @@ class Cloud:
 
         until_none(unsettled)
 
-    def chunks(self):
+    def chunks(self, condition="1 = 1"):
         """How many chunks may have an object in the store, whether something names them or not."""
         with contextlib.closing(sqlite3.connect(f"file:{self.data / 'control.db'}?mode=ro", uri=True)) as database:
-            return database.execute("SELECT COUNT(*) FROM chunks").fetchone()[0]
+            return database.execute(f"SELECT COUNT(*) FROM chunks WHERE {condition}").fetchone()[0]
 
     def stored(self):
         """Bytes of chunks that something names."""
@@ -195,6 +196,12 @@ def nothing_is_left(cloud):
     cloud.kill()
     cloud.up()
     until_none(cloud.stored)
+    # The chunks of writers that were killed are marked, and freed three days later.
+    until_none(lambda: cloud.chunks(f"{ABANDONED} AND CAST(freed AS TEXT) NOT IN (SELECT name FROM orphans)"))
+    cloud.kill()
+    cloud.minutes += 3 * 24 * 60
+    cloud.up()
+    until_none(lambda: cloud.chunks(ABANDONED))
     # What was freed is kept for a while for those who read it.
     cloud.kill()
     cloud.up()

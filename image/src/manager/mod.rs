@@ -20,7 +20,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kodiak_service::chunks::{Chunks, release};
+use kodiak_service::chunks::{Chunks, abandon, release};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Database, Select, execute};
 use kodiak_service::queue::{Queue, Worker};
@@ -151,7 +151,7 @@ impl Images {
         for mut image in stale {
             tracing::warn!(image = image.id, "image upload heartbeat timed out");
             for manifest in image.empty() {
-                release(&mut db, &manifest).await?;
+                abandon(&mut db, &manifest).await?;
             }
             store::update(&mut db, &image).await?;
         }
@@ -159,8 +159,11 @@ impl Images {
         let over =
             "partial_until IS NOT NULL AND busy_until IS NULL AND (partial_until < ? OR status <> 'queued')";
         for mut image in Select::<Image>::new().and(over, values![now]).all(&mut db).await? {
-            if let Some(manifest) = image.begin_anew() {
-                release(&mut db, &manifest).await?;
+            match image.begin_anew() {
+                // In a newer copy of the database, the client may have finished the upload.
+                Some(manifest) if image.status == Status::Queued => abandon(&mut db, &manifest).await?,
+                Some(manifest) => release(&mut db, &manifest).await?,
+                None => {}
             }
             store::update(&mut db, &image).await?;
         }

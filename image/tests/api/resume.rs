@@ -130,7 +130,11 @@ async fn what_came_goes_with_its_image_with_a_new_upload_and_after_a_day() {
         world.images.look_after(after(23)).await.unwrap();
         assert_eq!((offset(&world, &late).await, stored().await), (Some(3 * CHUNK), 3));
         world.images.look_after(after(25)).await.unwrap();
-        assert_eq!((offset(&world, &late).await, stored().await), (Some(0), 0));
+        assert_eq!((offset(&world, &late).await, stored().await), (Some(0), 3));
+        // The chunks are freed after the brake's three days, and deleted in the next sweep.
+        world.chunks.sweep(after(75)).await.unwrap();
+        world.chunks.sweep(after(76)).await.unwrap();
+        assert!(world.objects.names().is_empty());
         let rest = send(&world, &late, ("file", "bytes 196608-199999/200000"), (&bytes[3 * CHUNK..], false));
         assert_eq!(rest.await, (409, Some(0)));
     })

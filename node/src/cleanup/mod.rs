@@ -37,6 +37,9 @@ impl Sources {
     pub(crate) async fn confirm_own_cleanup(&self) -> Result<Vec<String>> {
         let mut released = Vec::new();
         released.extend(blocks::confirm(&self.losses.store).await);
+        if let Some(database) = self.health.database() {
+            released.extend(kodiak_service::brake::confirm(&database).await?);
+        }
         Ok(released)
     }
 

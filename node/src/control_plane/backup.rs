@@ -205,9 +205,9 @@ impl Backups {
         Ok(None)
     }
 
-    /// Asks for the head itself, because a listing can omit it.
-    async fn exists(&self, time: &str) -> Result<bool> {
-        match self.objects.get(&self.name(time), 0..0).await {
+    /// Asks for the object itself, because a listing can omit it.
+    async fn exists(&self, name: &str) -> Result<bool> {
+        match self.objects.get(name, 0..0).await {
             Ok(_) => Ok(true),
             Err(Error::NotFound { .. }) => Ok(false),
             Err(error) => Err(error.into()),
@@ -226,7 +226,9 @@ impl Backups {
                 let piece = name.strip_prefix(&prefix).and_then(|piece| piece.rsplit_once('.'));
                 let Some((time, _)) = piece else { continue };
                 if !exists.contains_key(time) {
-                    exists.insert(time.to_owned(), self.exists(time).await?);
+                    // A missing head is evidence only if the store finds the piece.
+                    let is_gone = !self.exists(&self.name(time)).await? && self.exists(name).await?;
+                    exists.insert(time.to_owned(), !is_gone);
                 }
                 if !exists[time] {
                     self.objects.delete(name).await?;

@@ -89,6 +89,9 @@ impl Control {
         let queue =
             Queue::open(settings.queue.clone(), database.clone()).await.context("cannot open the queue")?;
         let chunks = open_chunks(settings, store, database.clone()).await?;
+        if settings.cluster.folder.is_some() && settings.database.url.is_some() {
+            chunks.set_node(&settings.cluster.node);
+        }
         let (mut tasks, mut stop) = (JoinSet::new(), stopped.clone());
         tasks.spawn(async move {
             tokio::select! {

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use kodiak_service::db::{Database, row};
-use kodiak_service::values;
+use kodiak_service::{brake, values};
 use kodiak_volume::Volumes;
 use serde::{Deserialize, Serialize};
 
 use super::{Code, Facts, Finding};
+use crate::cleanup;
 use crate::config::settings::Settings;
 use crate::layout::count;
 use crate::transfers::printable;
@@ -79,6 +80,10 @@ impl CloudSource {
                 )));
             }
             cloud.add_schedules("server", &risks.stopped_schedules);
+        }
+
+        for what in brake::held(&self.database).await?.iter().take(MAX_NAMED) {
+            cloud.shared.push(cleanup::held(&printable(what)));
         }
 
         if is_database_local {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use kodiak_listener::Tls;
+use kodiak_service::db::Database;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use parking_lot::Mutex;
 
@@ -79,6 +80,11 @@ impl Monitor {
             self.identity_key.get_or_init(|| digest);
         }
         *self.cloud.lock() = source;
+    }
+
+    /// The database, while the control plane runs.
+    pub(crate) fn database(&self) -> Option<Database> {
+        self.cloud.lock().as_ref().map(|source| source.database.clone())
     }
 
     /// Blocks.

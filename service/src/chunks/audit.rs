@@ -12,9 +12,24 @@ const PAGE: usize = 1000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delete {
     Nothing,
-    /// The inventories of deleted backups, provided that the database lists every chunk.
-    Inventories,
-    Everything,
+    Unlisted,
+}
+
+/// The numbers of objects that a listing has found.
+#[derive(Default)]
+pub(super) struct Listing {
+    /// Those that the database lists.
+    pub known: u64,
+    /// The chunks and journal entries that it does not list.
+    pub unlisted: u64,
+    /// A crash of the sweeper can leave an inventory behind, so these alone say nothing about the database.
+    unlisted_inventories: u64,
+}
+
+impl Listing {
+    fn all_unlisted(&self) -> u64 {
+        self.unlisted + self.unlisted_inventories
+    }
 }
 
 impl Chunks {
@@ -23,17 +38,18 @@ impl Chunks {
     /// Call it only if the database is known to be current. After a restore from an older copy, this deletes the
     /// chunks of everything that was created since. External stores are not examined.
     pub async fn audit(&self) -> Result<u64> {
-        self.scan(Delete::Everything).await
+        Ok(self.scan(Delete::Unlisted).await?.all_unlisted())
     }
 
     /// The number of objects that [`Chunks::audit`] would delete.
     pub async fn count_unlisted(&self) -> Result<u64> {
-        self.scan(Delete::Nothing).await
+        Ok(self.scan(Delete::Nothing).await?.all_unlisted())
     }
 
-    /// The server's daily audit, which deletes no chunk. Returns the number of unlisted objects that remain.
+    /// The server's daily audit, which deletes nothing. Returns the number of unlisted objects that it reports.
     pub(super) async fn report_unlisted(&self) -> Result<u64> {
-        let objects = self.scan(Delete::Inventories).await?;
+        let listing = self.scan(Delete::Nothing).await?;
+        let objects = if listing.unlisted > 0 { listing.all_unlisted() } else { 0 };
         metrics::gauge!("kodiak_chunks_unlisted").set(objects as f64);
         if objects > 0 {
             tracing::warn!(
@@ -45,30 +61,31 @@ impl Chunks {
         Ok(objects)
     }
 
-    async fn scan(&self, delete: Delete) -> Result<u64> {
-        let mut unlisted = 0;
-        // The store with the inventories is last, because any unlisted chunk keeps them.
-        for store in self.policy_stores().await?.into_iter().chain([OWN.to_owned()]) {
-            unlisted = self.scan_store(&store, delete, unlisted).await?;
-        }
-        Ok(unlisted)
+    /// Compares one store with the database, and deletes nothing.
+    pub(super) async fn survey(&self, store: &str) -> Result<Listing> {
+        let mut listing = Listing::default();
+        self.scan_store(store, Delete::Nothing, &mut listing).await?;
+        Ok(listing)
     }
 
-    /// Adds to the count `unlisted`.
-    async fn scan_store(&self, store: &str, delete: Delete, mut unlisted: u64) -> Result<u64> {
+    async fn scan(&self, delete: Delete) -> Result<Listing> {
+        let mut listing = Listing::default();
+        for store in self.policy_stores().await?.into_iter().chain([OWN.to_owned()]) {
+            self.scan_store(&store, delete, &mut listing).await?;
+        }
+        Ok(listing)
+    }
+
+    async fn scan_store(&self, store: &str, delete: Delete, listing: &mut Listing) -> Result<()> {
         let (prefix, mut after) = (format!("{}/", self.0.space), String::new());
         let objects = self.objects(store)?;
         loop {
             let names = objects.list(&prefix, &after, PAGE).await?;
-            let Some(last) = names.last() else { return Ok(unlisted) };
+            let Some(last) = names.last() else { return Ok(()) };
             after.clone_from(last);
             for name in names {
                 if store::is_known(&mut *self.0.db.read().await?, &self.0.space, &name).await? {
-                    continue;
-                }
-                // Inventories sort after the chunks, whose names are hexadecimal.
-                if delete == Delete::Inventories && unlisted == 0 && name.contains("/inventories/") {
-                    objects.delete(&name).await?;
+                    listing.known += 1;
                     continue;
                 }
                 // The sweeper may have deleted the object and its row since the listing.
@@ -76,10 +93,14 @@ impl Chunks {
                     Err(Error::NotFound { .. }) => continue,
                     found => found?,
                 };
-                if delete == Delete::Everything {
+                if delete == Delete::Unlisted {
                     objects.delete(&name).await?;
                 }
-                unlisted += 1;
+                if name.contains("/inventories/") {
+                    listing.unlisted_inventories += 1;
+                } else {
+                    listing.unlisted += 1;
+                }
             }
         }
     }
@@ -150,6 +171,19 @@ mod tests {
                 assert_eq!(objects.names().len(), 3);
                 ensure_space(&db).await.unwrap();
             }
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn an_older_database_keeps_the_inventory_of_a_backup_that_added_no_chunk() {
+        on_each_database(async |db| {
+            let (chunks, objects) = open(&db).await;
+            back_up(&chunks, "a").await;
+            run(&db, &["DELETE FROM manifests"]).await;
+            chunks.sweep(Timestamp::now()).await.unwrap();
+            assert_eq!(chunks.report_unlisted().await.unwrap(), 0);
+            assert_eq!(objects.names().len(), 2);
         })
         .await;
     }

@@ -312,7 +312,9 @@ async fn old_logs_of_what_is_gone_are_deleted() {
             names.map(|name| name.to_str().unwrap().split('.').next().unwrap().to_owned()).collect::<Vec<_>>()
         };
         assert_eq!(left(Timestamp::now()).await.len(), 2);
-        assert_eq!(left(Timestamp::now().after(Duration::from_secs(8 * 24 * 3600))).await, ids[1..]);
+        let day = |number: u64| Timestamp::now().after(Duration::from_secs(number * 24 * 3600));
+        assert_eq!(left(day(8)).await.len(), 2, "the first look only marks");
+        assert_eq!(left(day(12)).await, ids[1..]);
     })
     .await;
 }

@@ -44,9 +44,21 @@ impl Chunks {
         let inventory = Inventory { size: number(size)?, chunk_size: number(chunk_size)?, chunks };
         let text = serde_json::to_vec(&inventory).map_err(Error::internal)?;
         let packed = zstd::bulk::compress(&text, 1).map_err(Error::internal)?;
-        let name = format!("{}/inventories/{id}", self.0.space);
+        let name = self.inventory_name(id);
         self.objects(&place)?.put(&name, packed.into()).await?;
         Ok(name)
+    }
+
+    /// Deletes the inventories that deleted manifests of the cloud's own store may have.
+    pub(super) async fn delete_inventories(&self, manifests: Vec<String>) -> Result<()> {
+        for id in manifests {
+            self.objects(OWN)?.delete(&self.inventory_name(&id)).await?;
+        }
+        Ok(())
+    }
+
+    fn inventory_name(&self, id: &str) -> String {
+        format!("{}/inventories/{id}", self.0.space)
     }
 
     /// The bytes of something that was written down, by this database or another one.

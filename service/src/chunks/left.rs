@@ -1,6 +1,6 @@
 //! Logs that editors have left behind, for whoever opens the same thing next.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -10,11 +10,14 @@ use bytes::Bytes;
 
 use super::log::{Changes, ENDING, remove, work};
 use super::{Chunks, store};
+use crate::brake::{Brake, Check};
 use crate::clock::Timestamp;
 use crate::error::{Error, Result};
 
 /// How old a log of something that is gone has to be: whoever has restored the wrong copy of the database may still find out.
 const OLD: Duration = Duration::from_secs(7 * 24 * 3600);
+/// A crash can leave the logs of all volumes of a small cloud.
+const PLAUSIBLE_LOGS: u64 = 2;
 
 /// A file of such a log.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,7 +121,7 @@ impl Chunks {
         Left::delete(Left::find(folder, id).await?).await
     }
 
-    /// Deletes old logs of what is not there any more.
+    /// Deletes old logs of what is not there any more, once the [brake](crate::brake) lets them go. Call it periodically.
     pub async fn discard_logs_of_the_gone(&self, folder: &Path, now: Timestamp) -> Result<()> {
         let mut left = Left::all(folder).await?;
         let manifests: BTreeSet<String> = left.iter().map(|one| one.manifest.clone()).collect();
@@ -132,15 +135,30 @@ impl Chunks {
             }
         }
         let before = now.before(OLD);
-        work(move || {
-            for one in &left {
+        let mut old = work(move || {
+            let mut old = Vec::new();
+            for one in left {
                 if changed(&one.path)? < before {
-                    remove(&one.path)?;
+                    old.push(one);
                 }
             }
-            Ok(())
+            Ok(old)
         })
-        .await
+        .await?;
+
+        let orphans: BTreeMap<String, u64> = old.iter().map(|one| (one.manifest.clone(), 1)).collect();
+        let check = async {
+            if let Some(doubt) = self.compare_with_stores(BTreeSet::new()).await? {
+                return Ok(Check::Doubt(doubt));
+            }
+            let kept = self.count("SELECT COUNT(*) AS number FROM manifests WHERE until IS NULL").await?;
+            Ok(Check::Passed(kept + orphans.len() as u64))
+        };
+        let node = self.0.witness.node().map(|node| format!(" on node {node}")).unwrap_or_default();
+        let job = format!("the write logs of unknown volumes in {}{node}", folder.display());
+        let due = Brake::new(&self.0.db, job, PLAUSIBLE_LOGS).review(&orphans, now, check).await?;
+        old.retain(|one| due.contains(&one.manifest));
+        Left::delete(old).await
     }
 }
 

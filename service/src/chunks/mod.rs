@@ -32,12 +32,13 @@
 //!   content gets a new one, with an id, and so an object, of its own. So nobody who deletes the old one can hurt it.
 //! - A chunk that is there already is looked for in the store before anybody relies on it.
 //! - A manifest that is being written has a time until which its writer has to say that it lives. One that is too late
-//!   finds its manifest gone, and fails.
+//!   finds its manifest gone, and fails. Unless its own process saw that, the chunks stay for days: see `abandoned`.
 //! - What was uploaded behind the back of a deletion has no row, and never will have. Neither has a chunk that is newer
 //!   than a restored database, so the server only reports these. The operator deletes them with [`Chunks::audit`].
 //! - What is changed in place ([`Editor`]) gets its new chunks under a manifest of the flush, as a writer does. They take
 //!   the old ones' places, and these lose their names, in one transaction; only of whoever has opened it last.
 
+mod abandoned;
 mod audit;
 mod changes;
 mod check;
@@ -97,6 +98,7 @@ use crate::values;
 use mounted::Mounted;
 use names::Names;
 
+pub use abandoned::abandon;
 pub use editor::Editor;
 pub use expected::Expected;
 pub use export::ListedChunk;
@@ -186,6 +188,7 @@ struct Parts {
     /// See [`Chunks::set_older_release`].
     has_older_release: AtomicBool,
     replica: OnceLock<Arc<dyn DatabaseReplica>>,
+    witness: abandoned::Witness,
 }
 
 /// Lets go of something, in the transaction that takes away what named it. Who reads it may go on for a while.
@@ -232,6 +235,7 @@ impl Chunks {
             names,
             has_older_release: false.into(),
             replica: OnceLock::new(),
+            witness: Default::default(),
         };
         Ok(Chunks(Arc::new(parts), None))
     }
@@ -332,10 +336,12 @@ impl Chunks {
     async fn begin(&self, chunk_size: u64, store: &str) -> Result<String> {
         let id = Uuid::new_v4().simple().to_string();
         let data = (id.clone(), store::integer(chunk_size)?, store.to_owned());
+        let reconnects = self.0.db.reconnects();
         let begun = self.0.db.group(data, |(id, chunk_size, store), db| {
             Box::pin(async move { store::begin(db, id, (*chunk_size, store), Chunks::until()).await })
         });
         begun.await?;
+        self.0.witness.note_begun(&id, reconnects);
         Ok(id)
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use uuid::Uuid;
 
+use super::abandoned::{GRACE, NEVER};
 use super::replica::{ReplicaState, record_replaced};
 use crate::clock::Timestamp;
 use crate::db::{AssertSqlSafe, Bind, Bulk, Connection, Row, Value, Write, execute, row, rows};
@@ -18,6 +19,8 @@ const COPIED: i64 = 5000;
 const AT_ONCE: usize = 256;
 /// In the place of a manifest's time: it was let go, and some of its names are gone.
 const UNNAMED: i64 = -1;
+/// The same for a manifest whose chunks are [abandoned](super::abandoned).
+const ABANDONED: i64 = -2;
 
 /// A chunk that a manifest names.
 #[derive(Clone, Debug)]
@@ -419,28 +422,43 @@ pub(super) async fn share_names(
     Ok(())
 }
 
-/// Takes some names away of a manifest that was let go, or whose writer is dead; whether there is more to do.
-pub(super) async fn unname(db: &mut Write, now: Timestamp) -> Result<bool> {
-    let sql = "SELECT id FROM manifests m WHERE until < $1
+/// What [`unname`] has done.
+pub(super) enum Unnamed {
+    Nothing,
+    Some,
+    /// It has deleted this manifest, which may have an inventory in the cloud's own store.
+    Kept(String),
+}
+
+/// Takes some names away of a manifest that was let go, or whose writer is dead.
+pub(super) async fn unname(db: &mut Write, now: Timestamp) -> Result<Unnamed> {
+    let sql = "SELECT id, until, size, store, mark FROM manifests m WHERE until < $1 AND (until < $2 OR mark = 'checkpoint')
                AND NOT EXISTS (SELECT 1 FROM manifests WHERE parent = m.id)
                AND NOT EXISTS (SELECT 1 FROM replaced_manifests r JOIN manifests s ON s.id = r.successor WHERE r.manifest = m.id)
                ORDER BY until LIMIT 1";
-    let Some(row) = row(db, sql, values![now]).await? else { return Ok(false) };
+    let Some(row) = row(db, sql, values![now, now.before(GRACE)]).await? else { return Ok(Unnamed::Nothing) };
     let id: String = row.get("id")?;
+    // A checkpoint's pins only delay deletions that were recorded.
+    let is_pins = row.get::<Option<String>>("mark")?.as_deref() == Some("checkpoint");
+    let is_recorded = is_pins || matches!(row.get::<i64>("until")?, 0 | UNNAMED);
+    let (state, freed) = if is_recorded { (UNNAMED, now) } else { (ABANDONED, Timestamp(NEVER | now.0)) };
     // From now on its writer is refused, whatever its clock says, and so is whoever looks for more of its chunks.
-    execute(db, "UPDATE manifests SET until = $1 WHERE id = $2", values![UNNAMED, id]).await?;
+    execute(db, "UPDATE manifests SET until = $1 WHERE id = $2", values![state, id]).await?;
     let sql = "SELECT position, chunk FROM manifest_chunks WHERE manifest = $1 ORDER BY position LIMIT $2";
     let named = rows(db, sql, values![id, BATCH]).await?;
     let Some(last) = named.last() else {
         execute(db, "DELETE FROM manifests WHERE id = $1", values![id]).await?;
-        return Ok(true);
+        // Only `Written::keep` gives a manifest a size.
+        let was_kept = is_recorded && !is_pins && row.get::<i64>("size")? > 0;
+        let is_own = row.get::<String>("store")? == super::OWN;
+        return Ok(if was_kept && is_own { Unnamed::Kept(id) } else { Unnamed::Some });
     };
     let last: i64 = last.get("position")?;
     let sql = "DELETE FROM manifest_chunks WHERE manifest = $1 AND position <= $2";
     execute(db, sql, values![id, last]).await?;
     let chunks: Vec<i64> = named.iter().map(|row| row.get("chunk")).collect::<Result<_, _>>()?;
-    free(db, &chunks, now).await?;
-    Ok(true)
+    free(db, &chunks, freed).await?;
+    Ok(Unnamed::Some)
 }
 
 /// Some chunks of a store that were freed by a time, except for [pinned](super::Pins) ones.

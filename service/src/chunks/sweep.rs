@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::replica::ReplicaState;
+use super::store::Unnamed;
 use super::{Chunks, OWN, Parts, store};
 use crate::clock::Timestamp;
 use crate::db::{Database, row};
@@ -77,14 +78,26 @@ impl Chunks {
         let barrier = requests.map(|requests| BackupBarrier { requests, covered: Timestamp::default() });
         // A pass may end at any point, and must not delay a shutdown while it waits for the database.
         Box::pin(async move {
+            let swept = Notify::new();
             tokio::select! {
                 _ = stop.changed() => {}
-                () = self.keep_free(barrier) => {}
+                () = self.keep_free(barrier, &swept) => {}
+                () = self.keep_reviewing(&swept) => {}
             }
         })
     }
 
-    async fn keep_free(self, mut barrier: Option<BackupBarrier>) {
+    /// Runs beside the sweeper, because its check lists the store and must not delay recorded deletes.
+    async fn keep_reviewing(&self, swept: &Notify) {
+        loop {
+            swept.notified().await;
+            if let Err(error) = self.review_abandoned(Timestamp::now()).await {
+                tracing::warn!(%error, "failed to check the chunks of unfinished uploads");
+            }
+        }
+    }
+
+    async fn keep_free(&self, mut barrier: Option<BackupBarrier>, swept: &Notify) {
         let mut turns = tokio::time::interval(SWEEP);
         let mut audits = tokio::time::interval_at(Instant::now() + FIRST_AUDIT, AUDIT);
         loop {
@@ -93,7 +106,9 @@ impl Chunks {
                 _ = turns.tick() => {
                     // Nodes that start together would otherwise all delete the same chunks.
                     turns.reset_after(SWEEP.mul_f64(rand::random_range(0.5..1.0)));
-                    self.sweep_with(Timestamp::now(), barrier.as_mut()).await
+                    let done = self.sweep_with(Timestamp::now(), barrier.as_mut()).await;
+                    swept.notify_one();
+                    done
                 }
             };
             if let Err(error) = done {
@@ -104,16 +119,18 @@ impl Chunks {
 
     /// Frees what is to be freed at a time. A store that does not answer holds up no other one.
     pub async fn sweep(&self, now: Timestamp) -> Result<()> {
-        self.sweep_with(now, None).await
+        let swept = self.sweep_with(now, None).await;
+        swept.and(self.review_abandoned(now).await)
     }
 
     async fn sweep_with(&self, now: Timestamp, barrier: Option<&mut BackupBarrier>) -> Result<()> {
         let Parts { db, stores, settings, .. } = &*self.0;
         self.check_database().await?;
         self.sweep_replacements().await?;
-        while db.group(now, |now, db| Box::pin(store::unname(db, *now))).await? {}
+        self.release_own_expired(now).await?;
+        let deleted = self.unname_all(now).await?;
         let before = now.before(Duration::from_secs(settings.free_after));
-        let mut done = self.sweep_journals().await;
+        let mut done = self.delete_inventories(deleted).await.and(self.sweep_journals().await);
         if let Some(barrier) = barrier {
             barrier.pass(db, before).await?;
         }
@@ -124,6 +141,18 @@ impl Chunks {
             done = done.and(self.free((&name, &*self.objects(&name)?), before).await);
         }
         done
+    }
+
+    /// Returns the deleted manifests that may have an inventory.
+    pub(super) async fn unname_all(&self, now: Timestamp) -> Result<Vec<String>> {
+        let mut deleted = Vec::new();
+        loop {
+            match self.0.db.group(now, |now, db| Box::pin(store::unname(db, *now))).await? {
+                Unnamed::Nothing => return Ok(deleted),
+                Unnamed::Some => {}
+                Unnamed::Kept(id) => deleted.push(id),
+            }
+        }
     }
 
     async fn free(&self, (name, objects): (&str, &dyn Objects), before: Timestamp) -> Result<()> {

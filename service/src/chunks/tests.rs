@@ -63,8 +63,7 @@ async fn remove(chunks: &Chunks, objects: &MemoryObjects, letters: &str) -> Resu
 
 /// Marks released chunks as freed, so that a concurrent write cannot reuse them and races with their deletion.
 async fn mark_freed(chunks: &Chunks) -> Result<()> {
-    while chunks.0.db.group(Timestamp::now(), |now, db| Box::pin(super::store::unname(db, *now))).await? {}
-    Ok(())
+    chunks.unname_all(Timestamp::now()).await.map(drop)
 }
 
 /// What a life is made of: equal chunks come and go, one after the other and side by side.

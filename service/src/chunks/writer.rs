@@ -314,7 +314,8 @@ async fn store_called(
         bytes
     };
     let plain = bytes.len() == length;
-    chunks.objects(&chunk.store)?.put(&chunks.name(&chunk), bytes).await?;
+    let put = chunks.objects(&chunk.store)?.put(&chunks.name(&chunk), bytes).await;
+    put.inspect_err(|error| chunks.0.witness.note_failed_put(error))?;
     Ok((chunk.id, Some(plain)))
 }
 

@@ -108,6 +108,7 @@ const SHARED: &[Migration] = &[
     Migration { version: 14, sql: include_str!("../../migrations/0014.sql") },
     Migration { version: 15, sql: include_str!("../../migrations/0015.sql") },
     Migration { version: 16, sql: include_str!("../../migrations/0016.sql") },
+    Migration { version: 17, sql: include_str!("../../migrations/0017.sql") },
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -39,7 +39,6 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 
 use kodiak_service::chunks::Chunks;
-use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Database, Record, without_timeouts};
 use kodiak_service::log::Log;
 use kodiak_service::objects::Containers;
@@ -245,7 +244,6 @@ async fn driver(
         }
         BackendSettings::Object { capacity } => {
             let capacity = capacity.saturating_mul(GIB);
-            chunks.discard_logs_of_the_gone(logs, Timestamp::now()).await?;
             Box::new(ObjectDriver::new(name, capacity, logs, (db.clone(), chunks.clone())))
         }
         BackendSettings::Lvm { .. }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{execute, rows};
+use kodiak_service::heartbeat::every;
 use kodiak_service::queue::Worker;
 use kodiak_service::{Error, Result, values};
 use tokio::sync::watch;
@@ -29,6 +30,8 @@ const GREETING: u32 = 2;
 const SCHEDULES: u32 = 12;
 /// Turns from one time that old messages are forgotten to the next.
 const TIDY: u32 = 720;
+/// From one look for write logs without a volume to the next.
+const OLD_LOGS: Duration = Duration::from_secs(600);
 
 impl Volumes {
     /// Does the tasks of this machine's back ends, and looks after them, until `stop` changes.
@@ -70,6 +73,9 @@ impl Volumes {
         workers.spawn(self.clone().keep_records(stop.clone()));
         workers.spawn(self.clone().watch_store(stop.clone()));
         workers.spawn(self.clone().keep_storing_backlogs(stop.clone()));
+        let volumes = self.clone();
+        let discard = move |stop| volumes.clone().keep_discarding_logs(stop);
+        workers.spawn(run_while(self.runs_backends.subscribe(), stop.clone(), discard));
         let mut turns = tokio::time::interval(TURN);
         let mut strange = HashSet::new();
         for turn in (0..TIDY).cycle() {
@@ -116,6 +122,12 @@ impl Volumes {
         } else if let Some(exports) = &self.exports {
             exports.settle().await;
         }
+    }
+
+    async fn keep_discarding_logs(self, mut stop: watch::Receiver<bool>) {
+        let Some(exports) = &self.exports else { return drop(stop.wait_for(|stop| *stop).await) };
+        let discard = || self.chunks.discard_logs_of_the_gone(exports.folder(), Timestamp::now());
+        every("volume write logs", OLD_LOGS, stop, discard).await;
     }
 
     /// The exports, unless this process runs no back ends. Their folder may then be another process's.
