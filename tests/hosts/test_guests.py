@@ -195,4 +195,5 @@ def test_a_host_that_returns_after_an_evacuation_cannot_write_to_the_volume(clou
     source.set_link("up")
     cloud.set_service(source, forced_down=False)
     assert_only_on(cloud, web, target)
+    assert list(source.data.glob(f"servers/{web.id}.stale.*/disks/*.root.qcow2"))
     assert read(web) == ["evacuated", "evacuated"]

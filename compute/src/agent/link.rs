@@ -11,11 +11,14 @@ use super::lost::Patience;
 use super::order::{Exchange, Machine, Order, PowerStates, Reply};
 use crate::manager::workflow::OneStep;
 use crate::model::guest::{Command, Guest, PowerState, ServerId};
+use crate::model::stale::{StaleCopy, StaleDisks};
 use crate::remote::HostSession;
 use crate::tunnel;
 
 /// The most guests that a joined host may report.
 const MAX_GUESTS: usize = 10_000;
+/// The most stale copies of a host that are looked at together.
+const MAX_STALE: usize = 500;
 /// The most characters of a host's error message that are kept.
 const MAX_MESSAGE: usize = 2_000;
 
@@ -36,6 +39,10 @@ pub struct Guests {
     pub states: PowerStates,
     /// Those that are paused for lack of space.
     pub out_of_space: BTreeSet<ServerId>,
+    /// `None` if the host cannot keep the disks of a stale guest.
+    pub stale: Option<StaleDisks>,
+    /// Whether the last review has found no stale copy, and so has left no mark in the database.
+    pub has_no_marks: bool,
 }
 
 impl Link {
@@ -53,6 +60,13 @@ impl Link {
         }
     }
 
+    pub async fn delete_stale(&self, copy: StaleCopy) -> Result<()> {
+        match self.send(Order::DeleteStale(copy)).await? {
+            Reply::Deleted => Ok(()),
+            _ => Err(wrong_reply()),
+        }
+    }
+
     /// Updates `guests` with an observation that begins after this call, and waits up to `wait` for a change.
     pub async fn survey(&self, guests: &mut Guests, wait: Duration) -> Result<()> {
         let order = Order::Survey { known: guests.number, wait_seconds: wait.as_secs() };
@@ -61,6 +75,10 @@ impl Link {
         survey.guests.retain(|id, _| uuid::Uuid::try_parse(id).is_ok());
         guests.number = Some(survey.number);
         guests.out_of_space = std::mem::take(&mut survey.out_of_space);
+        guests.stale = survey.stale.take().map(|stale| StaleDisks {
+            copies: stale.copies.into_iter().filter(StaleCopy::is_valid).take(MAX_STALE).collect(),
+            ..stale
+        });
         survey.apply_to(&mut guests.states);
         guests.out_of_space.retain(|id| guests.states.get(id) == Some(&PowerState::Paused));
         if matches!(self, Link::Session(_)) && guests.states.len() > MAX_GUESTS {

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use crate::hypervisor::Hypervisor;
 use crate::manager::workflow::OneStep;
 use crate::model::guest::{Command, Guest, PowerState, ServerId};
+use crate::model::stale::{StaleCopy, StaleDisks};
 use crate::tunnel::{self, Dial};
 
 /// How soon a guest that powered itself off is shown as stopped.
@@ -40,6 +41,8 @@ pub enum Order {
         wait_seconds: u64,
     },
     Request(tunnel::Request),
+    /// Only for a copy that the host has reported. Release 0.4.0 lacks this order.
+    DeleteStale(StaleCopy),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -48,6 +51,7 @@ pub enum Reply {
     Power(PowerState),
     Survey(Survey),
     Response(tunnel::Response),
+    Deleted,
 }
 
 /// A report of power states.
@@ -61,6 +65,9 @@ pub struct Survey {
     /// All guests that are paused for lack of space, even in a partial report.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub out_of_space: BTreeSet<ServerId>,
+    /// Absent if the host runs release 0.4.0, which deletes the disks of a stale guest.
+    #[serde(default)]
+    pub stale: Option<StaleDisks>,
 }
 
 impl Survey {
@@ -94,7 +101,7 @@ impl Reported {
         let gone = before.keys().filter(|id| !self.guests.contains_key(*id)).map(|id| (id.clone(), None));
         let guests = changed.map(|(id, power)| (id.clone(), Some(*power))).chain(gone).collect();
         self.number += 1;
-        Survey { number: self.number, is_full, guests, out_of_space: BTreeSet::new() }
+        Survey { number: self.number, is_full, guests, out_of_space: BTreeSet::new(), stale: None }
     }
 }
 
@@ -117,8 +124,11 @@ impl Machine {
                 self.hypervisor.execute(&guest, &command).await.map(Reply::Power)
             }
             Order::Survey { known, wait_seconds } => {
-                self.survey(known, Duration::from_secs(wait_seconds)).await.map(Reply::Survey)
+                let survey = self.survey(known, Duration::from_secs(wait_seconds)).await?;
+                let stale = Some(self.hypervisor.stale_disks().await?);
+                Ok(Reply::Survey(Survey { stale, ..survey }))
             }
+            Order::DeleteStale(copy) => self.hypervisor.delete_stale(&copy).await.map(|()| Reply::Deleted),
             Order::Request(request) => {
                 tunnel::respond(&self.hypervisor, &*self.dial, request).await.map(Reply::Response)
             }

@@ -275,9 +275,7 @@ impl Operation<'_> {
             self.act(Action::Undefine).await?;
         }
         if hypervisor.is_real() {
-            if !hypervisor.records.get(id).nics.is_empty() {
-                hypervisor.records.set_nics(id, Vec::new()).await?;
-            }
+            hypervisor.records.forget_nics(id);
             hypervisor.networking.remove_unused(&hypervisor.records).await?;
             hypervisor.sandbox(id)?.remove().await.map_err(from_host)?;
             let sockets = [console::socket_name(id), super::snapshot::socket_name(id)];
@@ -288,6 +286,6 @@ impl Operation<'_> {
             remove(&hypervisor.host.domain_nvram(id))?;
         }
         hypervisor.release_volumes(id, &[]).await?;
-        hypervisor.records.remove(id).await
+        hypervisor.remove_files(self.guest).await
     }
 }

@@ -34,7 +34,7 @@ impl Files {
         self.0.join("disks")
     }
 
-    fn kept(&self) -> PathBuf {
+    pub fn kept(&self) -> PathBuf {
         self.0.join("kept-disks")
     }
 

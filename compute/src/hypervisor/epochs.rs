@@ -51,11 +51,18 @@ impl Epochs {
             return Ok(());
         }
         let (folder, id, epoch, durable) = (self.folder.clone(), guest.id.clone(), guest.epoch, self.durable);
-        blocking(move || {
+        let written = blocking(move || {
             let written = records::write(&folder, &id, epoch.to_string().as_bytes(), durable);
             written.map_err(from_io("record an epoch in", &folder))
-        })
-        .await
+        });
+        match written.await {
+            // A full disk must not keep a guest running. If a delayed command creates it again, the reconciler removes it.
+            Err(error) if *command == Command::Destroy => {
+                tracing::warn!(server = %guest.id, %error, "removing a guest without recording its epoch");
+                Ok(())
+            }
+            written => written,
+        }
     }
 
     pub async fn keep_pruning(&self, records: &Records) -> Infallible {

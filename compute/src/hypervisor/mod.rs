@@ -28,6 +28,7 @@ mod records;
 mod sampler;
 mod sandbox;
 mod snapshot;
+mod stale;
 mod stalls;
 #[cfg(test)]
 #[cfg(feature = "libvirt")]
@@ -151,7 +152,7 @@ pub struct Hypervisor(Arc<Inner>);
 struct Inner {
     driver: Driver,
     cpu_model: Option<String>,
-    /// Whether the file system of the guests' folders allows `O_DIRECT`.
+    /// Whether `O_DIRECT` is safe on the file system of the guests' folders.
     direct_io: bool,
     host: Host,
     images: Arc<dyn Exports>,
@@ -237,7 +238,7 @@ impl Hypervisor {
                 match command {
                     Command::Destroy => {
                         inner.release_volumes(&guest.id, &[]).await?;
-                        return inner.records.remove(&guest.id).await.map(|()| PowerState::Unknown);
+                        return inner.remove_files(&guest).await.map(|()| PowerState::Unknown);
                     }
                     Command::Stop { .. }
                     | Command::SyncDevices

@@ -120,6 +120,13 @@ impl Records {
         self.save(id, Record { nics, ..self.get(id) }).await
     }
 
+    /// For a guest that is being removed. It writes nothing, because the disk may be full.
+    pub fn forget_nics(&self, id: &ServerId) {
+        if let Some(record) = self.cache.lock().get_mut(id) {
+            record.nics.clear();
+        }
+    }
+
     pub async fn set_transit(&self, id: &ServerId, transit: Option<Transit>) -> Result<()> {
         self.save(id, Record { transit, ..self.get(id) }).await
     }

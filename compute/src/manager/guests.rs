@@ -15,10 +15,11 @@ use tokio::time::sleep;
 
 use super::Compute;
 use super::moves::system_actor;
+use super::stale_disks::remove_leftover;
 use crate::agent::order::{POWER_INTERVAL, PowerStates};
 use crate::agent::{Agent, Guests};
 use crate::model::action::Action;
-use crate::model::guest::{Command, Guest, PowerState, ServerId};
+use crate::model::guest::{PowerState, ServerId};
 use crate::model::plan;
 use crate::model::recovery::Recovery;
 use crate::model::server::Server;
@@ -100,6 +101,18 @@ impl Compute {
         wait: Duration,
     ) -> Result<bool> {
         agent.link.survey(guests, wait).await?;
+        let is_settled = self.repair_differences(agent, guests).await?;
+        // Second, because deleting a large disk takes time, and a stale guest must stop at once.
+        if let Some(stale) = guests.stale.as_ref().filter(|it| !it.copies.is_empty() || !guests.has_no_marks)
+        {
+            guests.has_no_marks = false;
+            self.review_stale_disks(agent, stale, Timestamp::now()).await?;
+            guests.has_no_marks = stale.copies.is_empty();
+        }
+        Ok(is_settled)
+    }
+
+    async fn repair_differences(&self, agent: &Agent, guests: &mut Guests) -> Result<bool> {
         let Differences { idle, are_more_busy } = self.differences(&agent.host, &guests.states).await?;
         if idle.is_empty() {
             return Ok(!are_more_busy);
@@ -110,8 +123,8 @@ impl Compute {
             if server.host.as_ref() == Some(&agent.host) {
                 found(self.adopt(agent, server, guests).await)?;
                 is_settled = false;
-            } else if guests.states.contains_key(&server.id) {
-                remove_leftover(agent, server).await;
+            } else {
+                remove_leftover(agent, server, guests).await;
             }
         }
         Ok(is_settled)
@@ -182,21 +195,6 @@ impl Compute {
             // A live migration is being settled.
             Ok(_) | Err(Error::Conflict(_)) => Ok(()),
             Err(error) => Err(error),
-        }
-    }
-}
-
-/// Destroys the guest of a server that was deleted or has moved away.
-///
-/// The order says nothing about the server, which may never have been on this host. Its epoch is below the server's, so
-/// the host refuses it if the server has come back meanwhile, or if the database is older than the host's record.
-async fn remove_leftover(agent: &Agent, server: &Server) {
-    let epoch = if server.deleted { i64::MAX } else { server.epoch() - 1 };
-    let (id, host) = (&server.id, &agent.host);
-    match agent.link.execute(Guest::bare(id.clone(), epoch), Command::Destroy).await {
-        Ok(_) => tracing::info!(server = %id, host, "removed the guest of a server that has left its host"),
-        Err(error) => {
-            tracing::warn!(server = %id, host, ?error, "failed to remove the guest of a server that has left")
         }
     }
 }

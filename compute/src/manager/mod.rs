@@ -10,6 +10,7 @@ pub mod recovery;
 pub mod restore;
 pub mod risks;
 mod roles;
+mod stale_disks;
 pub mod workflow;
 
 use std::ops::Deref;

@@ -72,6 +72,13 @@ impl Guest {
         }
     }
 
+    /// Whether this is the reconciler's order for a guest whose server has moved, and was not deleted.
+    ///
+    /// It has no field of its own, so that it also recognises the orders of release 0.4.0.
+    pub fn is_stale(&self) -> bool {
+        self.vcpus == 0 && self.epoch != i64::MAX
+    }
+
     pub fn features(&self) -> Result<Features> {
         Features::new(self.hardware_version, &self.hardware, self.vcpus)
     }
@@ -188,7 +195,7 @@ pub enum Command {
         volume: VolumeId,
         size: u64,
     },
-    /// Power the guest off and remove its domain, taps and files.
+    /// Power the guest off and remove its domain, taps and files. A [stale](Guest::is_stale) guest's disks are kept.
     Destroy,
     /// On the target of a cold migration: copy the local disks of the stopped guest from the host `from`.
     FetchDisks {

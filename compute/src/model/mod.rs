@@ -19,6 +19,7 @@ pub mod recovery;
 pub mod requirements;
 pub mod restore_point;
 pub mod server;
+pub mod stale;
 pub mod state;
 
 use std::collections::BTreeMap;

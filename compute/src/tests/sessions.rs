@@ -171,8 +171,8 @@ async fn a_guest_is_removed_only_if_its_server_has_a_newer_placement() {
 /// A host that replies as a test says, and keeps what it is sent.
 struct Script {
     orders: Mutex<Vec<Value>>,
-    /// The power states that it reports.
-    guests: Value,
+    /// What it reports.
+    survey: Value,
     /// Its reply to every command. With null it never replies.
     reply: Mutex<Result<Value, String>>,
 }
@@ -196,8 +196,7 @@ impl Task for Scripted {
             if order["survey"]["wait_seconds"] != 0 {
                 std::future::pending::<()>().await;
             }
-            self.0 =
-                json!({ "reply": { "survey": { "number": 1, "is_full": true, "guests": script.guests } } });
+            self.0 = json!({ "reply": { "survey": script.survey } });
             return Ok(());
         }
         script.orders.lock().push(order);
@@ -242,8 +241,13 @@ impl Reporter for Script {
 
 /// Runs `test` while the host `h9` follows a script.
 async fn with_script(cloud: &Cloud, guests: Value, test: impl AsyncFnOnce(&Script)) {
+    let stale = json!({ "copies": [], "is_full": false });
+    with_survey(cloud, json!({ "number": 1, "is_full": true, "guests": guests, "stale": stale }), test).await;
+}
+
+async fn with_survey(cloud: &Cloud, survey: Value, test: impl AsyncFnOnce(&Script)) {
     let reply = Mutex::new(Ok(json!({ "reply": { "power": "running" } })));
-    let script = Arc::new(Script { orders: Mutex::default(), guests, reply });
+    let script = Arc::new(Script { orders: Mutex::default(), survey, reply });
     let (client, (_stop, stopped)) = (cloud.enrol("h9").await, watch::channel(false));
     let host = agents::Agent::new(&agent::topic("h9"), script.clone()).does::<Scripted>();
     let test = async {
@@ -269,6 +273,20 @@ async fn a_host_that_reports_another_hosts_server_changes_and_learns_nothing() {
         .await;
         assert_eq!(cloud.settled(&id).await.updated_at, before);
         assert_eq!(cloud.guests_on("h1").await[&id.as_str().into()], PowerState::Running);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_host_that_cannot_keep_stale_disks_only_stops_the_guest() {
+    on_hosts(&["h1"], async |cloud| {
+        let id = cloud.boot_on("h1", json!({})).await;
+        let survey = json!({ "number": 1, "is_full": true, "guests": { &id: "running" } });
+        with_survey(cloud, survey, async |script| {
+            let orders = until(async || script.orders.lock().clone(), |orders| !orders.is_empty()).await;
+            assert_eq!(orders[0]["execute"]["command"], json!({ "stop": { "timeout_seconds": 0 } }));
+        })
+        .await;
     })
     .await;
 }

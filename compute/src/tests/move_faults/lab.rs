@@ -3,6 +3,7 @@
 //! They dial each other directly and have no reconciler of their own, so a test decides when each repair runs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -218,6 +219,10 @@ impl Lab {
             every("test heartbeat", INTERVAL, stop, || report(&compute, name, &machine, unsupported)).await;
         });
         self.spawn_worker::<RunCommand>(&agent::topic(name), name, self.agent(name));
+    }
+
+    pub fn servers_folder(&self, host: &str) -> PathBuf {
+        self.folder.path().join(host).join("servers")
     }
 
     pub fn agent(&self, host: &str) -> Agent {

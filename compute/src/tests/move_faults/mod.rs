@@ -3,6 +3,7 @@
 mod copies;
 mod interruptions;
 mod lab;
+mod stale;
 
 use kodiak_service::testing::until;
 use serde_json::{Value, json};
