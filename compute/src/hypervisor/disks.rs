@@ -344,7 +344,15 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Whether files in `folder` can bypass the page cache.
+///
+/// A guest may change a buffer while it is written. Before Linux 6.14, Btrfs then stores a wrong checksum, and refuses
+/// to read the block.
 pub fn allows_direct_io(folder: &Path) -> bool {
+    const BTRFS: u32 = 0x9123_683e;
+    if rustix::fs::statfs(folder).is_ok_and(|it| it.f_type as u32 == BTRFS) {
+        return false;
+    }
+
     let (probe, flags) = (folder.join("direct-io"), OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC);
     let is_allowed = rustix::fs::open(&probe, flags | OFlags::DIRECT, Mode::WUSR).is_ok();
     // A failed open can create the file too. One that stays does no harm.
