@@ -79,3 +79,21 @@ def test_a_key_of_another_cluster_is_named_and_changes_nothing(new_node, name, c
     (home / name).write_bytes(before[home / name])
     assert {file: file.read_bytes() for file in before} == before
     node.up()
+
+
+@pytest.mark.parametrize("kind", ["standalone", pytest.param("member", marks=pytest.mark.long)])
+def test_a_copy_of_a_running_nodes_directory_leaves_its_disk_alone(new_node, root, kind):
+    node, copy = new_node("n1"), new_node("copy")
+    disk = root / "disk"
+    disk.mkdir()
+    if kind == "member":
+        node.init("--replicas", 1, "--part-power", 4, "--device", disk).up()
+    else:
+        node.up("--services", "none", "--device", disk)
+    node.stop()
+    shutil.copytree(node.folder, copy.folder, ignore=shutil.ignore_patterns("*.sock"))
+    node.up()
+
+    assert "device d1 is in use by another process" in refusal(copy)
+
+    node.restart()

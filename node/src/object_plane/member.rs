@@ -76,6 +76,7 @@ impl Machine {
         let home = Home::new(folder);
         let mut slots = data::slots(settings);
         let mut excluded = super::devices::probe::take_hung(&mut slots);
+        super::devices::probe::require_unused(&slots)?;
         member_files::restore(settings, folder, &slots)?;
         let mut opened = home.open(&cluster.node).context("cannot load this node's cluster state")?;
         let map = opened.stored.register().map().clone();

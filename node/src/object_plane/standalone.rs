@@ -149,6 +149,7 @@ pub fn check_devices(settings: &Settings) -> Result<Vec<FailedDevice>> {
     }
     let Devices { mut slots, mut disks, list } = devices;
     let (mut listed, mut excluded) = (Vec::new(), super::devices::probe::take_hung(&mut slots));
+    super::devices::probe::require_unused(&slots)?;
     mirror::check_replacements(settings, &disks, &slots)?;
     for slot in slots {
         match disks.adopt(&slot) {

@@ -1,7 +1,6 @@
 //! Builds a data folder from a kit and the mirrors on the disks. It writes nothing to the disks.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -13,6 +12,7 @@ use super::mirror::{NodeState, disk_list};
 use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
 use crate::config::layers::{FOLDERS, RECOVERED};
 use crate::config::settings::Settings;
+use crate::object_plane::devices::probe;
 use crate::object_plane::standalone;
 use crate::output::{complain, say};
 
@@ -107,8 +107,7 @@ fn identify(paths: &[PathBuf], node: &str) -> Result<Disks> {
             "{shown} is a disk of node {}, but the kit is of node {node}",
             identity.node
         );
-        let is_locked = |lock: File| matches!(lock.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock));
-        ensure!(!File::open(path.join("lock")).is_ok_and(is_locked), "{shown} is in use by a running node");
+        ensure!(!probe::is_in_use(&path), "{shown} is in use by a running node");
         if let Some(other) = disks.insert(identity.device.clone(), path) {
             bail!(
                 "{shown} and {} are both device {}. Give only the current disk",

@@ -1,10 +1,12 @@
-//! Finds disks that hang, before a start or a reopening waits for them.
+//! Finds disks that hang or are in use, before a start or a reopening waits for them or writes to them.
 
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail};
 use kodiak_cluster::disk::{IDENTITY, Slot};
 use kodiak_storage_node::FailedDevice;
 
@@ -38,4 +40,22 @@ pub fn take_hung(slots: &mut Vec<Slot>) -> Vec<FailedDevice> {
         .extract_if(.., is_hung)
         .map(|slot| FailedDevice { name: slot.device, reason: reason.into() })
         .collect()
+}
+
+/// Whether a running node has the device in this folder open.
+pub(crate) fn is_in_use(folder: &Path) -> bool {
+    let is_locked = |lock: File| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock));
+    File::open(folder.join("lock")).is_ok_and(is_locked)
+}
+
+/// Call it before a start is recorded on the disks. The node that uses them would not recognise them afterwards.
+pub(crate) fn require_unused(slots: &[Slot]) -> Result<()> {
+    match slots.iter().find(|slot| is_in_use(&slot.path)) {
+        Some(Slot { device, path }) => bail!(
+            "device {device} is in use by another process. Stop the node that uses {}, or correct storage.devices in \
+             kodiak.toml",
+            path.display()
+        ),
+        None => Ok(()),
+    }
 }
