@@ -177,8 +177,9 @@ def test_a_process_that_does_not_remember_a_position_of_its_own_run_is_backfille
     """The witness's file is edited into what a process finds when it is resumed from a snapshot with memory."""
     first, second, third = new_cluster(3)
     write(first, "old")
-    first.stop()
     file = first.folder / "cluster/positions.json"
+    wait_until("n1 has a position of n2", lambda: file.exists() and json.loads(file.read_text())["nodes"].get("n2"))
+    first.stop()
     records = json.loads(file.read_text())
     records["nodes"]["n2"]["d1"]["micros"] += 1
     file.write_text(json.dumps(records))
