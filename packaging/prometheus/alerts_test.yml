@@ -229,7 +229,7 @@ tests:
         eval_time: 4m
         exp_alerts:
           - exp_labels: { instance: n1, severity: critical }
-            exp_annotations: { summary: "The database of n1 was emptied or replaced. See its log." }
+            exp_annotations: { summary: "The database of n1 was emptied, replaced or set back. See its log." }
 
   - name: servers that are not recovered
     interval: 1m

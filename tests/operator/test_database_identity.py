@@ -109,6 +109,7 @@ def test_chunks_newer_than_a_restored_backup_stay_until_they_are_pruned(new_node
     add_image(node.up(), IMAGE[::-1])
     node.stop()
     (node.folder / "old.db").rename(node.folder / "control.db")
+    node.cli("database", "adopt")
     node.up().stop()
 
     assert "does not list 1 objects" in node.cli("database", "prune").stdout

@@ -1,4 +1,4 @@
-"""An older copy of the database deletes no chunk, however long it is in use."""
+"""An older copy of the database is refused. Once it is adopted, it deletes no chunk however long it is in use."""
 
 import contextlib
 import glob
@@ -6,9 +6,12 @@ import json
 import random
 import shutil
 import sqlite3
+import subprocess
 
 import pytest
+from database_clouds import IMAGE, add_image, read_image
 from framework import wait_until
+from nodes import psql
 
 MIB = 1 << 20
 CONTENT = random.Random(1).randbytes(8 * MIB)
@@ -30,20 +33,108 @@ def save(node, file):
         source.backup(target)
 
 
+def put_back(node, file):
+    for companion in node.folder.glob("control.db-*"):
+        companion.unlink()
+    shutil.copyfile(file, node.folder / "control.db")
+
+
 def start(node, day, with_database=None):
     """Restarts the node so many days from now."""
     libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1") or pytest.skip("faketime is not installed")
     node.stop()
     if with_database:
-        for file in node.folder.glob("control.db-*"):
-            file.unlink()
-        shutil.copyfile(with_database, node.folder / "control.db")
+        put_back(node, with_database)
+        node.cli("database", "adopt")
     node.up(LD_PRELOAD=libraries[0], FAKETIME=f"+{day}d", FAKETIME_DONT_FAKE_MONOTONIC="1")
 
 
-def held(node):
+def messages(node, code):
     findings = json.loads(node.cli("status", "--json", check=False).stdout)["findings"]
-    return [finding["message"] for finding in findings if finding["code"] == "cleanup-held"]
+    return [finding["message"] for finding in findings if finding["code"] == code]
+
+
+def held(node):
+    return messages(node, "cleanup-held")
+
+
+def assert_refused(node, token):
+    [message] = wait_until("the control plane is down", lambda: messages(node, "control-plane-down"))
+    assert "older copy" in message and "kodiak database adopt" in message
+    assert node.glance(token).send("GET", "/images").status_code == 503
+    assert node.s3().list_buckets()["Buckets"] == []
+
+
+def test_an_older_file_is_refused_until_it_is_adopted(new_node, root):
+    node = new_node().up("--services", "image")
+    token = node.admin_token()
+    older, newer = root / "older.db", root / "newer.db"
+    save(node, older)
+    image = add_image(node)
+    node.stop()
+    save(node, newer)
+
+    # As after a restore of the whole data directory, only the store can tell.
+    put_back(node, older)
+    (node.folder / "database.generation").unlink()
+    assert_refused(node.up(), token)
+    node.stop()
+    assert "older copy" in node.cli("database", "prune", "--delete", check=False).stderr
+
+    node.cli("database", "adopt")
+    assert node.up().glance(token)("GET", "/images").json()["images"] == []
+    node.stop()
+
+    # The consent was for that copy alone, and the two have diverged.
+    put_back(node, newer)
+    assert_refused(node.up(), token)
+    node.stop()
+    node.cli("database", "adopt")
+    assert read_image(node.up(), image) == IMAGE
+
+
+@pytest.mark.long
+def test_an_older_dump_is_refused_by_running_and_starting_members(new_node, new_database):
+    url = new_database()
+    first = new_node().init("--database", url).up()
+    nodes = [first, *(new_node(name).join(first).up() for name in ("n2", "n3"))]
+    first.cli("cluster", "watch")
+    token = first.admin_token()
+
+    def dump():
+        return subprocess.run(["pg_dump", "--clean", url], check=True, capture_output=True).stdout
+
+    def restore(script):
+        command = ["psql", "--single-transaction", "--set=ON_ERROR_STOP=1", url]
+        # It can deadlock with the nodes' queries.
+        wait_until("the restore", lambda: subprocess.run(command, input=script, capture_output=True).returncode == 0)
+
+    def recorded(node):
+        return int((node.folder / "database.generation").read_text().split()[0])
+
+    older = dump()
+    generation = int(psql(url, "SELECT number FROM generation"))
+    image = add_image(first)
+    wait_until("a later generation is recorded", lambda: all(recorded(node) > generation for node in nodes), 150)
+    newer = dump()
+
+    restore(older)
+    for node in nodes:
+        wait_until("it is suspended", lambda node=node: node.glance(token).send("GET", "/images").status_code == 503)
+    wait_until("the status explains it", lambda: "older copy" in "".join(messages(first, "control-plane-down")))
+
+    # Without a quorum, the node's own record decides.
+    for node in nodes:
+        node.stop()
+    first.up()
+    assert "is an older copy" in first.endpoints()["control_plane"]
+    for node in nodes[1:]:
+        node.up()
+
+    restore(newer)
+    for node in nodes:
+        wait_until("it resumes", lambda node=node: node.glance(token).send("GET", "/images").status_code == 200)
+        assert node.glance(token)("GET", f"/images/{image}/file").content == IMAGE
 
 
 def run_until_held(node, day, older):

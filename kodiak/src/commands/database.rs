@@ -32,9 +32,9 @@ If the command is interrupted, run it again. The SQLite file is kept as control.
         #[arg(long)]
         replace_nul: bool,
     },
-    /// Start over: accept the configured database although it is empty or not this cloud's. Stop Kodiak first.
+    /// Accept the configured database although it is empty, an older copy or not this cloud's. Stop Kodiak first.
     #[command(after_help = "Example: kodiak database adopt --data /srv/kodiak
-The users, images, volumes and backups of the previous database become inaccessible, but nothing is deleted.
+The users, images, volumes and backups that only the previous database has become inaccessible, but nothing is deleted.
 To go back, configure the previous database and adopt it. In a cluster, run this on every node.")]
     Adopt {
         #[command(flatten)]

@@ -26,7 +26,7 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
 use crate::config::data;
 use crate::config::settings::Settings;
-use crate::control_plane::binding::NodeRecord;
+use crate::control_plane::binding::{NodeRecord, generation};
 use crate::control_plane::objects::Inside;
 use crate::control_plane::{identity, migration};
 use changes::{Position, Segments};
@@ -381,6 +381,7 @@ pub async fn restore(
     let database = identity::open_database(&restored).await?;
     identity::open(&restored, database.clone()).await?.end_all_tokens().await?;
     stale::correct(&database, settings).await?;
+    generation::adopt(&database).await?;
     let id = find_space(&database).await?;
     // Nothing is left in its log.
     database.close().await;

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use crate::config::settings::Settings;
 use crate::control_plane::backup::changes::{self, ChangeLog, Segments};
 use crate::control_plane::backup::{self, State};
+use crate::control_plane::binding::history::History;
 use crate::control_plane::objects::Inside;
 use crate::control_plane::{binding, identity, survival};
 
@@ -35,7 +36,7 @@ pub async fn truncate_wal(database: &Database) -> Result<()> {
 /// Opens this cloud's database for a process that needs neither the queue nor chunks.
 pub async fn open_database(settings: &Settings, store: &Arc<Store>) -> Result<Database> {
     let (database, watcher) = binding::open(settings, store).await?;
-    // It only reads, and ends with the runtime.
+    // It is safe to interrupt, and ends with the runtime.
     tokio::spawn(watcher.run());
     Ok(database)
 }
@@ -68,6 +69,7 @@ pub struct Control {
     tasks: JoinSet<()>,
     backup_requests: Option<mpsc::Receiver<BackupRequest>>,
     changes: Option<Arc<ChangeLog>>,
+    history: Arc<History>,
 }
 
 impl Control {
@@ -92,6 +94,7 @@ impl Control {
         if settings.cluster.folder.is_some() && settings.database.url.is_some() {
             chunks.set_node(&settings.cluster.node);
         }
+        let history = watcher.history();
         let (mut tasks, mut stop) = (JoinSet::new(), stopped.clone());
         tasks.spawn(async move {
             tokio::select! {
@@ -127,6 +130,7 @@ impl Control {
             tasks,
             backup_requests,
             changes,
+            history,
         }))
     }
 
@@ -154,6 +158,7 @@ impl Control {
     /// Waits until everything has ended.
     pub async fn end(self) {
         self.tasks.join_all().await;
+        self.history.close(&self.database).await;
         if let Some(changes) = self.changes
             && let Err(error) = changes.close().await
         {

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::config::endpoints::Endpoints;
-use crate::control_plane::binding::WrongKey;
+use crate::control_plane::binding::{OlderCopy, WrongKey};
 use crate::control_plane::dashboard::by_key::KeyDashboard;
 use crate::control_plane::listeners::Listeners;
 use crate::control_plane::services::{Backend, Environment, Services};
@@ -38,8 +38,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 /// How long a shutdown waits for the services while the database is down. Jobs are safe to interrupt.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
-const REPLACED: &str = "the database is not this cloud's: it was emptied, removed or replaced. Restore it, or see \
-                        `kodiak database adopt --help`";
+const REPLACED: &str = "the database is not this cloud's: it was emptied, removed, replaced or set back to an \
+                        older copy. Restore it, or see `kodiak database adopt --help`";
 
 /// Owns the control plane of this process.
 pub struct Supervisor<'a> {
@@ -49,8 +49,8 @@ pub struct Supervisor<'a> {
     endpoints: RefCell<Endpoints>,
     compute: OnceCell<kodiak_compute::Compute>,
     volumes: RefCell<Option<kodiak_volume::Volumes>>,
-    /// Whether the last attempt has failed on the master key, which the object store does not need.
-    has_wrong_key: Cell<bool>,
+    /// Whether the last attempt has failed on the master key or an older database. Neither stops the object store.
+    is_failure_contained: Cell<bool>,
 }
 
 /// An attempt that has opened the database. Dropping it stops its tasks.
@@ -72,7 +72,7 @@ impl<'a> Supervisor<'a> {
             endpoints: endpoints.into(),
             compute: OnceCell::new(),
             volumes: RefCell::default(),
-            has_wrong_key: Cell::default(),
+            is_failure_contained: Cell::default(),
         }
     }
 
@@ -110,10 +110,10 @@ impl<'a> Supervisor<'a> {
     /// Waits until the control plane runs and has exported the attached volumes, or is known to be unavailable.
     ///
     /// # Errors
-    /// When it has failed with a permanent error, other than a wrong master key.
+    /// When it has failed with a permanent error, other than a wrong master key or an older database.
     pub async fn first_attempt(&self) -> Result<()> {
         if let State::Failed(reason) = self.state_where(|state| *state != State::Starting).await
-            && !self.has_wrong_key.get()
+            && !self.is_failure_contained.get()
         {
             bail!(reason);
         }
@@ -266,7 +266,7 @@ impl<'a> Supervisor<'a> {
 
     /// Records a failed attempt, and returns the pause before the next one.
     fn report(&self, error: &anyhow::Error) -> Duration {
-        self.has_wrong_key.set(error.is::<WrongKey>());
+        self.is_failure_contained.set(error.is::<WrongKey>() || error.is::<OlderCopy>());
         let state = State::after(error);
         let pause = if matches!(state, State::Failed(_)) { FAILURE_PAUSE } else { RETRY_PAUSE };
         self.set(state);

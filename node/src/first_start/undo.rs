@@ -16,6 +16,7 @@ use kodiak_cluster::disk::{IDENTITY, Identity, Slot};
 use super::{Shape, check_unused};
 use crate::config::data::{self, CONFIG};
 use crate::config::settings::Settings;
+use crate::control_plane::binding::history;
 use crate::object_plane::standalone;
 use crate::operator;
 
@@ -24,7 +25,7 @@ pub(crate) const MARKER: &str = "first-start";
 /// What a start creates in the data directory, besides its devices, its lock and its log.
 const NAMES: [&str; 8] =
     [CONFIG, data::PLACEMENT_KEY, data::IDENTITY_KEY, "rings", "tls", "openrc", "clouds.yaml", "database.id"];
-const PREFIXES: [&str; 4] = ["admin-keys", "control.db", "devices-", "positions-"];
+const PREFIXES: [&str; 5] = ["admin-keys", "control.db", history::FILE, "devices-", "positions-"];
 
 /// A first start that is in progress.
 pub struct FirstStart {

@@ -183,7 +183,7 @@ groups:
         expr: kodiak_database_mismatch == 1
         labels: { severity: critical }
         annotations:
-          summary: "The database of {{ $labels.instance }} was emptied or replaced. See its log."
+          summary: "The database of {{ $labels.instance }} was emptied, replaced or set back. See its log."
 
       - alert: KodiakControlPlaneDown
         expr: kodiak_control_plane_up == 0

@@ -109,6 +109,7 @@ const SHARED: &[Migration] = &[
     Migration { version: 15, sql: include_str!("../../migrations/0015.sql") },
     Migration { version: 16, sql: include_str!("../../migrations/0016.sql") },
     Migration { version: 17, sql: include_str!("../../migrations/0017.sql") },
+    Migration { version: 18, sql: include_str!("../../migrations/0018.sql") },
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,10 +1,15 @@
-//! Binds a cloud to its control plane database, so that it never serves an empty one or another cloud's.
+//! Binds a cloud to its control plane database, so that it never serves an empty one, an older copy or another cloud's.
 //!
 //! A database has a random ID. The object store records the ID of the cloud's database, and each node keeps a
 //! copy of that record for the times when the store has no quorum. A start compares the three before it writes
 //! anything ([`verdict`]), and a task repeats the comparison while the server runs ([`watcher`]).
+//!
+//! An older copy has the same ID. The database therefore also has a [`generation`], which is recorded in the same two
+//! places ([`history`]).
 
 mod contents;
+pub(crate) mod generation;
+pub(crate) mod history;
 mod records;
 mod refusal;
 mod verdict;
@@ -19,10 +24,11 @@ use kodiak_service::chunks::ensure_space;
 use kodiak_service::db::Database;
 
 use self::contents::Contents;
+use self::history::History;
 pub use self::records::NodeRecord;
 use self::records::{Recorded, StoreRecord};
 use self::refusal::Refusal;
-pub(crate) use self::refusal::WrongKey;
+pub(crate) use self::refusal::{OlderCopy, WrongKey};
 use self::verdict::{Facts, Verdict};
 pub use self::watcher::Watcher;
 use crate::config::settings::Settings;
@@ -47,18 +53,36 @@ pub async fn open(settings: &Settings, store: &Arc<Store>) -> Result<(Database, 
     if let Some(identity) = settings.identity.as_ref().filter(|_| !binding.contents.matches_key) {
         bail!(WrongKey(identity.master_key.clone()));
     }
+    let history_of = |id: &str| History::new(settings, id, StoreRecord::new(store.clone()));
+    let history = binding.contents.id.as_deref().map(history_of);
+    if let Some(history) = &history {
+        refuse_older_copy(settings, history, &recorded).await?;
+    }
     let database = identity::open_database(settings).await?;
     let id = match &binding.contents.id {
         Some(id) => id.clone(),
         None => ensure_space(&database).await.context("cannot assign the database ID")?,
     };
+    let history = history.unwrap_or_else(|| history_of(&id));
     binding.contents.id = Some(id.clone());
     let unconfirmed = match binding.confirm(recorded).await? {
         Verdict::Refuse(refusal) => bail!(refusal.explain(settings)),
         Verdict::Accept => None,
         Verdict::Record | Verdict::Provisional | Verdict::Wait => Some(binding),
     };
-    Ok((database.clone(), Watcher::new(settings, database, id, unconfirmed)))
+    Ok((database.clone(), Watcher::new(settings, database, id, unconfirmed, history)))
+}
+
+/// Does not migrate the database, so a refused copy stays as it is.
+async fn refuse_older_copy(settings: &Settings, history: &History, recorded: &Recorded) -> Result<()> {
+    if !matches!(recorded, Recorded::Unreadable(_)) {
+        // If this fails, the node's record decides until the watcher has read the store's.
+        let _ = history.read_store().await;
+    }
+    let database = Database::open_unmigrated(&settings.database).await.context("cannot open the database")?;
+    let compared = history.compare(&database).await;
+    database.close().await;
+    compared.map(drop)
 }
 
 /// Opens the database for a command that has no access to the object store. Only the node's record is compared.
@@ -85,6 +109,7 @@ pub async fn adopt(settings: &Settings) -> Result<String> {
     }
     let database = identity::open_database(settings).await?;
     let id = ensure_space(&database).await.context("cannot assign the database ID")?;
+    generation::adopt(&database).await?;
     database.close().await;
     NodeRecord { id: id.clone(), adopt: true }.write(settings)?;
     Ok(id)

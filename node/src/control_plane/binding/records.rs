@@ -74,6 +74,26 @@ impl StoreRecord {
         in_time(self.objects.put_if(OBJECT, id.to_owned().into(), condition)).await
     }
 
+    /// The recorded generation of the database `id`, or zero. Creates nothing.
+    pub async fn read_generation(&self, id: &str) -> Result<i64> {
+        in_time(async {
+            if !self.objects.exists().await? {
+                return Ok(0);
+            }
+            match self.objects.get(&generation_object(id), 0..MAX_OBJECT_BYTES).await {
+                Err(Error::NotFound { .. }) => Ok(0),
+                // The next write replaces it.
+                Err(error) if error.is_corrupt() => Ok(0),
+                text => String::from_utf8_lossy(&text?).parse().map_err(Error::internal),
+            }
+        })
+        .await
+    }
+
+    pub async fn write_generation(&self, id: &str, number: i64) -> Result<()> {
+        in_time(self.objects.put(&generation_object(id), number.to_string().into())).await
+    }
+
     /// Whether the store has chunks, but none of the database `id`.
     pub async fn has_only_chunks_of_others(&self, id: &str) -> Result<bool> {
         let own = format!("{id}/");
@@ -84,6 +104,11 @@ impl StoreRecord {
         })
         .await
     }
+}
+
+/// Each database has its own, since a cloud can start over and go back.
+fn generation_object(id: &str) -> String {
+    format!("generation-{id}")
 }
 
 async fn in_time<T>(request: impl Future<Output = Result<T>>) -> Result<T> {

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use kodiak_service::clock::Timestamp;
+
 use crate::config::settings::Settings;
 use crate::control_plane::migration;
 use crate::object_plane::placement::CURE;
@@ -35,13 +37,44 @@ impl fmt::Display for WrongKey {
 
 impl std::error::Error for WrongKey {}
 
+/// The database is this cloud's, but the cloud has used a later state of it.
+#[derive(Debug)]
+pub(crate) struct OlderCopy(String);
+
+impl OlderCopy {
+    /// `expected` is the recorded generation.
+    pub(super) fn new(settings: &Settings, expected: i64) -> OlderCopy {
+        let cure = if settings.database.url.is_some() {
+            "Correct database.url, or restore the newest state with PostgreSQL's tools"
+        } else if migration::retired_file(settings).exists() {
+            "Set database.url again, or put the newest file back"
+        } else if settings.cluster.folder.is_some() {
+            "Stop Kodiak and put the newest file back"
+        } else {
+            "Stop Kodiak, and put the newest file back or run `kodiak identity restore`"
+        };
+        OlderCopy(format!(
+            "{} is an older copy: it lacks changes that this cloud made up to {}. Nothing was deleted. {cure}. To give \
+             those changes up instead, stop Kodiak and run `kodiak database adopt`",
+            name(settings),
+            Timestamp(expected)
+        ))
+    }
+}
+
+impl fmt::Display for OlderCopy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for OlderCopy {}
+
 impl Refusal {
     /// At most five lines, since `kodiak up -d` shows only that much of the log.
     pub fn explain(&self, settings: &Settings) -> String {
-        let (name, is_sqlite) = match settings.database.url {
-            Some(_) => ("the database in database.url".to_owned(), false),
-            None => (format!("the database {}", settings.database.file.display()), true),
-        };
+        let name = name(settings);
+        let is_sqlite = settings.database.url.is_none();
         let problem = match self {
             Refusal::Empty if is_sqlite => {
                 "is missing or empty, but this cloud has had a database".to_owned()
@@ -63,6 +96,13 @@ impl Refusal {
             text += &format!("\n  - {way}");
         }
         text
+    }
+}
+
+fn name(settings: &Settings) -> String {
+    match settings.database.url {
+        Some(_) => "the database in database.url".to_owned(),
+        None => format!("the database {}", settings.database.file.display()),
     }
 }
 

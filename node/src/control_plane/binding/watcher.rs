@@ -1,9 +1,10 @@
-//! Suspends the control plane while its database is not the one that it started with.
+//! Suspends the control plane while its database is not the one that it started with, or is an older copy.
 //!
 //! The object store keeps serving, and the services resume by themselves when the database is back.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::Binding;
+use super::history::History;
 use super::verdict::Verdict;
 use crate::config::settings::Settings;
 
@@ -27,6 +29,7 @@ pub struct Watcher {
     probe: Probe,
     /// Set if the object store has not confirmed the database yet.
     unconfirmed: Option<Binding>,
+    history: Arc<History>,
 }
 
 /// Looks at the database even while it is suspended.
@@ -51,15 +54,21 @@ impl Watcher {
         database: Database,
         id: String,
         unconfirmed: Option<Binding>,
+        history: History,
     ) -> Watcher {
         let settings = DatabaseSettings { connections: 1, ..settings.database.clone() };
         let file = FileId::of(&settings.file).ok().flatten();
-        Watcher { database, probe: Probe { settings, id, file, connection: None }, unconfirmed }
+        let probe = Probe { settings, id, file, connection: None };
+        Watcher { database, probe, unconfirmed, history: Arc::new(history) }
+    }
+
+    pub(crate) fn history(&self) -> Arc<History> {
+        self.history.clone()
     }
 
     /// Runs until it is dropped.
     pub async fn run(self) {
-        let Watcher { database, mut probe, unconfirmed } = self;
+        let Watcher { database, mut probe, unconfirmed, history } = self;
         let (refusal, refused) = watch::channel(false);
         let confirming = async {
             if let Some(binding) = unconfirmed {
@@ -68,6 +77,7 @@ impl Watcher {
         };
         let probing = async {
             let mut is_replaced = false;
+            let mut is_older = false;
             loop {
                 // An unreachable database is no evidence either way.
                 let now = probe.is_replaced().await.unwrap_or(is_replaced);
@@ -81,13 +91,23 @@ impl Watcher {
                     _ => {}
                 }
                 is_replaced = now;
-                let is_wrong = is_replaced || *refused.borrow();
+                if let Some(connection) = probe.connection.as_ref().filter(|_| !is_replaced) {
+                    // The history keeps the result.
+                    let _ = history.compare(connection).await;
+                }
+                match (is_older, history.is_older()) {
+                    (false, true) => tracing::error!("the control plane is suspended: {}", history.refusal()),
+                    (true, false) => tracing::info!("the database is current: the control plane resumes"),
+                    _ => {}
+                }
+                is_older = history.is_older();
+                let is_wrong = is_replaced || is_older || *refused.borrow();
                 database.set_suspended(is_wrong);
                 metrics::gauge!("kodiak_database_mismatch").set(u8::from(is_wrong));
                 sleep(INTERVAL).await;
             }
         };
-        tokio::join!(confirming, probing);
+        tokio::join!(confirming, probing, history.follow(&database));
     }
 }
 

@@ -1,0 +1,182 @@
+//! Keeps the database's [`Generation`] outside the database, and notices when the database falls behind it.
+//!
+//! The object store has one record for all nodes. Each node has another in a file, for the times when the store has no
+//! quorum or no free space. Each record is a number that the database once had, so the larger one counts.
+
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use kodiak_service::db::Database;
+use sha2::{Digest, Sha256};
+use tokio::time::{sleep, timeout};
+
+use super::generation::{self, Generation};
+use super::records::StoreRecord;
+use super::refusal::OlderCopy;
+use crate::config::data;
+use crate::config::settings::Settings;
+
+/// Beside the SQLite file, or where that would be.
+pub(crate) const FILE: &str = "database.generation";
+/// From one advance to the next. A generation is recorded only after it has lasted this long, so a PostgreSQL failover
+/// that loses the last commits does not stop the control plane.
+const INTERVAL: Duration = Duration::from_secs(30);
+/// The first pause after a failure. It doubles up to [`INTERVAL`].
+const RETRY: Duration = Duration::from_secs(1);
+/// The longest that an unresponsive store or database delays a shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The records of one database.
+pub(crate) struct History {
+    settings: Settings,
+    id: String,
+    store: StoreRecord,
+    /// The largest number in any record that this process has read or written.
+    expected: AtomicI64,
+    is_older: AtomicBool,
+}
+
+impl History {
+    /// Reads only the node's record.
+    pub(super) fn new(settings: &Settings, id: &str, store: StoreRecord) -> History {
+        let text = std::fs::read_to_string(path(settings)).unwrap_or_default();
+        History {
+            settings: settings.clone(),
+            id: id.to_owned(),
+            store,
+            expected: decode(id, &text).unwrap_or(0).into(),
+            is_older: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether the last comparison has found an older copy.
+    pub(super) fn is_older(&self) -> bool {
+        self.is_older.load(Ordering::Acquire)
+    }
+
+    /// Compares the database with the known records, and writes nothing. Fails with [`OlderCopy`] if it is behind.
+    pub(super) async fn compare(&self, database: &Database) -> Result<Generation> {
+        let expected = self.expected.load(Ordering::Acquire);
+        let found = Generation::read(database).await?;
+        let is_older = found.is_older_than(expected);
+        self.is_older.store(is_older, Ordering::Release);
+        ensure!(!is_older, self.refusal());
+        Ok(found)
+    }
+
+    pub(super) fn refusal(&self) -> OlderCopy {
+        OlderCopy::new(&self.settings, self.expected.load(Ordering::Acquire))
+    }
+
+    /// Advances and records the generation until it is dropped.
+    pub(super) async fn follow(&self, database: &Database) {
+        let mut previous = None;
+        let mut retry = RETRY;
+        loop {
+            match self.step(database, previous).await {
+                Ok(number) => {
+                    previous = Some(number);
+                    retry = RETRY;
+                    sleep(INTERVAL).await;
+                }
+                // `kodiak status` reports each cause: an older copy, or a store or database that is down or full.
+                Err(error) => {
+                    tracing::debug!(
+                        error = format!("{error:#}"),
+                        "failed to advance the database's generation"
+                    );
+                    sleep(retry).await;
+                    retry = (retry * 2).min(INTERVAL);
+                }
+            }
+        }
+    }
+
+    /// Call it after the last commit of this process. Every copy from before then becomes an older one.
+    pub(crate) async fn close(&self, database: &Database) {
+        let close = async {
+            let in_store = self.read_store().await?;
+            let number = self.advance(database).await?;
+            self.record(number, in_store).await
+        };
+        if let Err(error) = timeout(CLOSE_TIMEOUT, close).await.unwrap_or_else(|elapsed| Err(elapsed.into()))
+        {
+            tracing::debug!(error = format!("{error:#}"), "failed to record the database's last generation");
+        }
+    }
+
+    /// Records the number of the previous step, and returns the one for the next.
+    async fn step(&self, database: &Database, previous: Option<i64>) -> Result<i64> {
+        // Without the store's record, an advance could make an older copy look like the newest.
+        let in_store = self.read_store().await?;
+        let found = self.compare(database).await?;
+        let previous = previous.unwrap_or(found.number);
+        if previous <= found.number
+            && !found.is_adopted
+            && let Err(error) = self.record(previous, in_store).await
+        {
+            tracing::debug!(error = format!("{error:#}"), "failed to record the database's generation");
+        }
+        // In a cluster, another node may have advanced it.
+        if found.number == previous || found.is_adopted {
+            self.advance(database).await
+        } else {
+            Ok(found.number)
+        }
+    }
+
+    /// Later comparisons also use the number that this returns.
+    pub(super) async fn read_store(&self) -> Result<i64> {
+        let number = self.store.read_generation(&self.id).await?;
+        self.expected.fetch_max(number, Ordering::AcqRel);
+        Ok(number)
+    }
+
+    async fn advance(&self, database: &Database) -> Result<i64> {
+        let expected = self.expected.load(Ordering::Acquire);
+        generation::advance(database, expected).await?.with_context(|| self.refusal())
+    }
+
+    /// Tries both records, even if one fails.
+    async fn record(&self, number: i64, in_store: i64) -> Result<()> {
+        self.expected.fetch_max(number, Ordering::AcqRel);
+        let path = path(&self.settings);
+        let text = encode(&self.id, number);
+        let on_node = tokio::task::spawn_blocking(move || data::write_secret(&path, text.as_bytes())).await?;
+        if number > in_store {
+            self.store.write_generation(&self.id, number).await?;
+        }
+        on_node
+    }
+}
+
+fn path(settings: &Settings) -> PathBuf {
+    settings.database.file.with_file_name(FILE)
+}
+
+/// The checksum covers the database ID, so a damaged file and another cloud's are both ignored.
+fn encode(id: &str, number: i64) -> String {
+    let checksum = hex::encode(&Sha256::digest(format!("{id} {number}"))[..8]);
+    format!("{number} {checksum}\n")
+}
+
+fn decode(id: &str, text: &str) -> Option<i64> {
+    let number = text.split_once(' ')?.0.parse().ok()?;
+    (text == encode(id, number)).then_some(number)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_or_foreign_file_is_no_evidence() {
+        let text = encode("ours", 1_800_000_000_000_000);
+        assert_eq!(decode("ours", &text), Some(1_800_000_000_000_000));
+        assert_eq!(decode("theirs", &text), None);
+        assert_eq!(decode("ours", &text.replacen("18", "19", 1)), None);
+        assert_eq!(decode("ours", ""), None);
+    }
+}
