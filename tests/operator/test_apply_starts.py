@@ -32,9 +32,13 @@ def test_an_old_file_or_secret_cannot_restore_a_key(new_node):
     assert findings(node) == ["apply-outdated"]
     assert "was revoked" in refusal(node, APP | {"revision": 9})
 
-    # The store has seen this file, but not this secret.
-    apply(node, {})
-    start(node, APP, APP_SECRET=SECRETS["THIRD"])
+    # The store has not seen this secret, but the node's file is the one from before the command.
+    start(node, APP, APP_SECRET=SECRETS["SECOND"])
+    other = node.folder.parent / "other.json"
+    other.write_text("{}")
+    node.cli("apply", other)
+    node.restart(KODIAK_APPLY=str(node.folder.with_suffix(".yaml")), APP_SECRET=SECRETS["THIRD"])
+    wait_until("the file is skipped", lambda: findings(node) == ["apply-outdated"])
     assert not works(node, "app", "THIRD")
 
     newest = {"revision": 2, "users": {"new": user("new")}}

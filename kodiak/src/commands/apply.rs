@@ -10,10 +10,12 @@ use kodiak_node::bootstrap::apply::load;
 use kodiak_node::layout::count;
 use kodiak_node::output::{complain, say};
 use kodiak_node::s3_client::Target;
+use kodiak_node::transfers::printable;
 use kodiak_proxy::s3::{APPLY_ROUTE, ApplyReport};
 use serde::Deserialize;
 
 const TIMEOUT: Duration = Duration::from_secs(600);
+const DIFFERS: i32 = 2;
 const OLD_SERVER: &str = "unexpected response: upgrade the server";
 
 /// See `kodiak apply --help`.
@@ -42,6 +44,12 @@ pub struct Apply {
     /// Apply a file that a later one has replaced, and restore its revoked keys.
     #[arg(long)]
     rollback: bool,
+    /// Remove the users, keys and grants that the file does not declare, and take over those that it does.
+    #[arg(long)]
+    prune: bool,
+    /// With --dry-run, exit with 2 if the store differs from the file.
+    #[arg(long, requires = "dry_run")]
+    exit_code: bool,
     /// Print JSON.
     #[arg(long)]
     json: bool,
@@ -72,19 +80,29 @@ pub fn run(arguments: Apply) -> Result<()> {
         for warning in &report.warnings {
             complain(format_args!("Warning: {warning}"));
         }
+        for item in report.undeclared() {
+            complain(format_args!("Not in the file: {}", printable(item)));
+        }
+        if !report.undeclared().is_empty() && !arguments.prune {
+            complain(format_args!("Add these to the file, or remove them with --prune."));
+        }
     }
     ensure!(
         report.failures.is_empty(),
         "fix these failures, and apply the file again:\n{}",
         report.failures.join("\n")
     );
+    if arguments.exit_code && !report.differences().is_empty() {
+        std::process::exit(DIFFERS);
+    }
     Ok(())
 }
 
-fn send(Apply { file, dry_run, rollback, target, .. }: &Apply) -> Result<ApplyReport> {
+fn send(Apply { file, dry_run, rollback, prune, target, .. }: &Apply) -> Result<ApplyReport> {
     let mut declaration = load(file)?;
     declaration.dry_run = *dry_run;
     declaration.rollback = *rollback;
+    declaration.set_prune(*prune);
     let request = serde_json::to_vec(&declaration)?;
     let body =
         target.send_within(TIMEOUT, |client| client.request(Method::POST, APPLY_ROUTE, "", request))?;

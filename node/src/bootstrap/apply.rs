@@ -14,7 +14,7 @@ use kodiak_auth::Principal;
 use kodiak_proxy::s3::{ApplyError, ApplyReport, Declaration, S3Front, SecretSource};
 use parking_lot::Mutex;
 
-use super::{administrator, formation, variables};
+use super::{administrator, drift, formation, variables};
 use crate::config::settings::Settings;
 use crate::health::{Code, Finding};
 use crate::object_plane::users;
@@ -29,19 +29,24 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Why this process has not applied its file.
-static PROBLEM: Mutex<Option<Finding>> = Mutex::new(None);
+static PROBLEMS: Mutex<Vec<Finding>> = Mutex::new(Vec::new());
 
-pub(crate) fn finding() -> Option<Finding> {
-    PROBLEM.lock().clone()
+pub(crate) fn findings() -> Vec<Finding> {
+    PROBLEMS.lock().clone()
 }
 
 /// Reads a file and its secrets. The paths of secrets are relative to the file's directory.
 pub fn load(path: &Path) -> Result<Declaration> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes)?;
+    let file = File::open(path)?;
+    let modified = file.metadata()?.modified()?;
+    file.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes)?;
     ensure!(bytes.len() <= MAX_FILE, "the file is larger than {} MiB", MAX_FILE >> 20);
     let folder = path.parent().unwrap_or(path);
-    Ok(Declaration::parse(&bytes, &|source| resolve(folder, &source).map_err(|error| format!("{error:#}")))?)
+    let mut declaration =
+        Declaration::parse(&bytes, &|source| resolve(folder, &source).map_err(|error| format!("{error:#}")))?;
+    declaration.set_modified(modified);
+    Ok(declaration)
 }
 
 /// Messages give the line but not the name, which may be the secret by mistake.
@@ -124,10 +129,11 @@ impl Applier {
     /// Reads the file again until it is applied. The node serves meanwhile.
     pub async fn finish(&self) {
         let Some(task) = &self.0 else { return };
-        while finding().is_some() {
+        while !findings().is_empty() {
             tokio::time::sleep(RETRY).await;
             let _ = task.attempt().await;
         }
+        drift::watch(task.path.clone(), task.front.clone(), task.owner.clone());
     }
 }
 
@@ -142,21 +148,38 @@ impl Task {
         if !matches!(result, Err(ApplyError::Unavailable(_))) {
             self.earlier.lock().get_or_insert_default();
         }
-        let problem = result.as_ref().err().map(|error| {
-            let is_outdated = matches!(error, ApplyError::Outdated(_));
-            let code = if is_outdated { Code::APPLY_OUTDATED } else { Code::APPLY_FAILING };
-            code.finding(self.describe(error))
-        });
-        metrics::gauge!("kodiak_apply_pending").set(u8::from(problem.is_some()));
+        let problems = match &result {
+            Ok(()) => Vec::new(),
+            Err(error @ ApplyError::Outdated(_)) => Box::pin(self.outdated_findings(error)).await,
+            Err(error) => vec![Code::APPLY_FAILING.finding(self.describe(error))],
+        };
+        metrics::gauge!("kodiak_apply_pending").set(u8::from(!problems.is_empty()));
 
-        let mut reported = PROBLEM.lock();
-        if *reported != problem
-            && let Some(finding) = &problem
-        {
+        let mut reported = PROBLEMS.lock();
+        for finding in problems.iter().filter(|finding| !reported.contains(finding)) {
             tracing::warn!("{}", finding.message);
         }
-        *reported = problem;
+        *reported = problems;
         result
+    }
+
+    /// An operator who has gone back to an earlier file believes that the later keys are revoked.
+    async fn outdated_findings(&self, error: &ApplyError) -> Vec<Finding> {
+        let mut findings = vec![Code::APPLY_OUTDATED.finding(self.describe(error))];
+        if self.rollback_may_revoke().await.unwrap_or(true) {
+            let path = self.path.display();
+            findings.push(Code::ACCESS_NOT_REVOKED.finding(format!(
+                "the store may grant access that the skipped file does not. Run: kodiak apply {path} --rollback --dry-run"
+            )));
+        }
+        findings
+    }
+
+    async fn rollback_may_revoke(&self) -> Result<bool> {
+        let mut file = load(&self.path)?;
+        file.dry_run = true;
+        file.rollback = true;
+        Ok(self.front.apply_file(self.owner.clone(), file, None).await?.may_revoke())
     }
 
     async fn apply(&self) -> Result<(), ApplyError> {

@@ -1,6 +1,7 @@
 //! What the environment asks of every `kodiak up`: the administrator's keys, buckets, and a file to apply.
 
 pub mod apply;
+pub(crate) mod drift;
 pub mod formation;
 mod keys;
 pub mod variables;

@@ -54,7 +54,7 @@ impl Sources {
                 ..Facts::default()
             };
             facts.findings.extend(unlisted::finding(&own));
-            facts.findings.extend(crate::bootstrap::apply::finding());
+            facts.findings.extend(crate::bootstrap::apply::findings());
             match agreement::digests(&own) {
                 Ok(digests) => facts.settings = digests,
                 Err(error) => facts.findings.push(unknown("its shared settings", format!("{error:#}"))),
@@ -80,9 +80,12 @@ impl Sources {
             facts.findings.push(Code::NODE_PROBLEM.finding(problem.to_owned()));
         }
 
-        let (cloud, wrong_key) =
-            tokio::join!(self.read_cloud(), Box::pin(root_key::finding(&self.losses.store)));
-        facts.findings.extend(wrong_key);
+        let (cloud, wrong_key, drift) = tokio::join!(
+            self.read_cloud(),
+            Box::pin(root_key::finding(&self.losses.store)),
+            crate::bootstrap::drift::finding()
+        );
+        facts.findings.extend(wrong_key.into_iter().chain(drift));
         let cloud = cloud.map_err(|error| format!("{error:#}"));
         let has_disks = settings.volume.is_some() || settings.compute.is_some();
         facts.cloud = (cloud.is_ok() || has_disks && settings.uses_database()).then_some(cloud);

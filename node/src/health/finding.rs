@@ -77,6 +77,7 @@ codes! {
     TRANSFER_FAILING = "transfer-failing", Degraded;
     MOVE_FAILING = "move-failing", Degraded;
     APPLY_FAILING = "apply-failing", Degraded;
+    ACCESS_NOT_REVOKED = "access-not-revoked", Degraded;
     CLEANUP_HELD = "cleanup-held", Degraded;
     NODE_PROBLEM = "node-problem", Degraded;
     STATE_UNKNOWN = "state-unknown", Degraded;
@@ -89,6 +90,7 @@ codes! {
     DEVICE_UNUSED = "device-unused", Notice;
     OLDER_RELEASE = "older-release", Notice;
     APPLY_OUTDATED = "apply-outdated", Notice;
+    STORE_DIFFERS = "store-differs", Notice;
     RECOVERY_KIT = "recovery-kit", Notice;
     REPLICATION_UNCONFIRMED = "replication-unconfirmed", Notice;
 }

@@ -55,6 +55,8 @@ const TITLES: &[(&str, Text)] = &[
     ("settings-not-applied", t("Settings not applied")),
     ("apply-failing", t("The file of buckets and users is not applied")),
     ("apply-outdated", t("A node has an outdated file of buckets and users")),
+    ("access-not-revoked", t("A skipped file would revoke access")),
+    ("store-differs", t("The store differs from its file of buckets and users")),
 ];
 
 pub fn title(finding: &Finding) -> String {

@@ -1,6 +1,7 @@
 //! The file together with the secrets that it names.
 
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use kodiak_auth::Secret;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,11 @@ pub struct Declaration {
     /// The node has read the file again, so its environment may be older than the file.
     #[serde(skip)]
     pub(in crate::s3) is_retry: bool,
+    /// Left out unless it is set, because earlier releases refuse the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::s3) prune: bool,
+    #[serde(skip)]
+    pub(super) modified: Option<SystemTime>,
 }
 
 /// Where the file takes one half of a key pair from.
@@ -48,7 +54,25 @@ impl Declaration {
     pub fn parse(bytes: &[u8], resolve: Resolver<'_>) -> std::result::Result<Declaration, ApplyError> {
         let root = parse_whole(bytes).map_err(ApplyError::of)?;
         let values = resolve_keys(&root, resolve).map_err(ApplyError::of)?;
-        Ok(Declaration { root, values, dry_run: false, rollback: false, is_retry: false })
+        Ok(Declaration {
+            root,
+            values,
+            dry_run: false,
+            rollback: false,
+            is_retry: false,
+            prune: false,
+            modified: None,
+        })
+    }
+
+    /// Removes the users, keys and grants that the file does not declare, and makes it the owner of those that it does.
+    pub fn set_prune(&mut self, prune: bool) {
+        self.prune = prune;
+    }
+
+    /// Sets when the file was last written. A start can then tell a file that was edited back from one that is unchanged.
+    pub fn set_modified(&mut self, time: SystemTime) {
+        self.modified = Some(time);
     }
 
     pub(super) fn revision(&self) -> Result<u64> {

@@ -47,8 +47,16 @@ impl S3Front {
         let mut sections = vec![("buckets", buckets)];
         sections.extend(snapshot.export(&mut omitted)?);
         let mut lines: Vec<String> = omitted.iter().map(|what| format!("# Left out: {what}.")).collect();
+        sections.retain(|(_, entries)| !entries.is_empty());
+        if !sections.is_empty() {
+            let content =
+                sections.iter().map(|(name, entries)| (*name, Value::from(entries.clone()))).collect();
+            let notes = Box::pin(self.portability_notes(call, content)).await?;
+            // A note can quote a name, which must not end the comment.
+            lines.extend(notes.iter().map(|note| format!("# {}", note.replace(char::is_control, " "))));
+        }
         lines.push(format!("revision: {}", snapshot.ledger().revision));
-        for (name, entries) in sections.into_iter().filter(|(_, entries)| !entries.is_empty()) {
+        for (name, entries) in sections {
             lines.extend(yaml::render(&json!({ name: entries })));
         }
         Ok(lines.join("\n") + "\nend: true")

@@ -3,11 +3,13 @@
 //! It is part of the account's IAM records. One compare-and-set therefore revokes a key and bars its return.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::UNIX_EPOCH;
 
 use http::StatusCode;
 use kodiak_storage_api::Directory;
 use serde::{Deserialize, Serialize};
 
+use super::run::Trigger;
 use super::{Declaration, OUTDATED, Result};
 use crate::s3::error::S3Error;
 
@@ -18,7 +20,8 @@ pub(in crate::s3) struct Ledger {
     pub(super) revision: u64,
     /// The digest of the current file.
     pub(in crate::s3) digest: String,
-    /// The digests of the files that were replaced since `revision` last rose.
+    /// In a cluster, the digests of the files that were replaced since `revision` last rose. One node has no late
+    /// starter, so there an earlier file is an edit that goes back. It keeps only the [`start_mark`] of its last start.
     replaced: BTreeSet<String>,
     /// The fingerprints of the key pairs that a file has removed or replaced.
     pub(in crate::s3) revoked: BTreeSet<u64>,
@@ -94,27 +97,45 @@ impl Ledger {
     }
 
     /// The ledger with `file` as the current one. Fails if the file is outdated.
-    pub(super) fn advance(&self, file: &Declaration) -> Result<Ledger> {
+    pub(super) fn advance(
+        &self,
+        file: &Declaration,
+        trigger: Trigger<'_>,
+        has_one_node: bool,
+    ) -> Result<Ledger> {
         let revision = file.revision()?;
         let digest = file.digest();
-        let highest = self.revision;
-        let mut next = self.clone();
-        if digest == self.digest {
-            return Ok(next);
-        }
-        if !file.rollback && (revision < highest || self.replaced.contains(&digest)) {
-            return Err(outdated(&format!(
-                "The store has a later file, with revision {highest}. This file has revision {revision}. Set a revision above {highest}"
-            )));
+        let mark = (has_one_node && trigger != Trigger::Command).then(|| start_mark(file));
+        if digest != self.digest && !file.rollback {
+            let highest = self.revision;
+            let is_explicit = has_one_node && trigger == Trigger::Command;
+            if revision < highest || (!is_explicit && self.replaced.contains(&digest)) {
+                return Err(outdated(&format!(
+                    "The store has a later file, with revision {highest}. This file has revision {revision}. Set a revision above {highest}"
+                )));
+            }
+            if mark.as_ref().is_some_and(|mark| self.replaced.contains(mark)) {
+                return Err(outdated(
+                    "`kodiak apply` has applied a later file, and this one is unchanged since the last start. Update it",
+                ));
+            }
         }
 
-        if revision > highest {
-            next.revision = revision;
+        let mut next = Ledger { revision: revision.max(self.revision), digest, ..self.clone() };
+        if let Some(mark) = mark {
+            next.replaced = BTreeSet::from([mark]);
+        } else if !has_one_node && revision > self.revision {
             next.replaced.clear();
-        } else if !self.digest.is_empty() {
+        } else if !has_one_node && next.digest != self.digest && !self.digest.is_empty() {
             next.replaced.insert(self.digest.clone());
         }
-        next.digest = digest;
         Ok(next)
     }
+}
+
+/// Differs for each edit of a file, even one that restores its earlier content. It is as long as a digest.
+fn start_mark(file: &Declaration) -> String {
+    let modified = file.modified.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    let text = format!("{} {}", file.digest(), modified.as_nanos());
+    hex::encode(&blake3::hash(text.as_bytes()).as_bytes()[..8])
 }

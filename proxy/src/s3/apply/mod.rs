@@ -9,9 +9,12 @@ mod export;
 pub(super) mod ledger;
 pub(super) mod node;
 mod plan;
+mod portability;
 pub(super) mod report;
 mod run;
 mod settings;
+mod trail;
+mod undeclared;
 mod yaml;
 
 use http::{HeaderMap, Method, Request};
@@ -48,6 +51,7 @@ impl S3Front {
                 .map_err(|_| S3Error::invalid_argument("The body is not a request of `kodiak apply`."))?;
             audit::detail("dry_run", &file.dry_run.to_string());
             audit::detail("rollback", &file.rollback.to_string());
+            audit::detail("prune", if file.prune { "true" } else { "" });
             audit::detail("revision", &file.revision()?.to_string());
             let report = Box::pin(self.run_apply(call, &file, Trigger::Command)).await?;
             audit::detail("changes", &report.changes().len().to_string());

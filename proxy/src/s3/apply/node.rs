@@ -29,6 +29,13 @@ pub(super) fn mistake(line: usize, message: impl Display) -> S3Error {
     S3Error::new(StatusCode::BAD_REQUEST, INVALID, format!("line {line}: {message}"))
 }
 
+/// The line and the message of a [`mistake`].
+pub(super) fn line_of(error: &S3Error) -> Option<(usize, &str)> {
+    let text = error.message().strip_prefix("line ").filter(|_| error.code == INVALID)?;
+    let (line, message) = text.split_once(": ")?;
+    Some((line.parse().ok()?, message))
+}
+
 impl Node {
     pub(in crate::s3) fn error(&self, message: impl Display) -> S3Error {
         mistake(self.line, message)

@@ -15,6 +15,7 @@ use super::node::Node;
 use super::report::Action;
 use super::run::{CONCURRENT_BUCKETS, Trigger};
 use super::settings::{Difference, Headers, SETTINGS, Setting, set_header};
+use super::undeclared::grants_access;
 use super::{ApplyReport, Result};
 use crate::access::{Acl, Grantee, Ownership, PublicAccessBlock, account_of};
 use crate::logging::Logging;
@@ -66,6 +67,7 @@ pub(super) struct Planner<'a> {
     pub(super) iam: &'a IamPlan,
     pub(super) report: &'a mut ApplyReport,
     pub(super) trigger: Trigger<'a>,
+    pub(super) prune: bool,
 }
 
 impl Planner<'_> {
@@ -87,9 +89,11 @@ impl Planner<'_> {
         }
         for batch in wanted.chunks(CONCURRENT_BUCKETS) {
             let reads: Vec<_> = batch.iter().map(|(name, _)| front.bucket_call(call, name)).collect();
-            for (call, (_, node)) in try_join_all(reads).await?.into_iter().zip(batch) {
+            for (mut call, (_, node)) in try_join_all(reads).await?.into_iter().zip(batch) {
+                call.record.take_if(|_| self.trigger == Trigger::NewStore);
                 let mut plan = self.compare(call, node).await?;
                 self.check(&mut plan, declared).await?;
+                self.check_unchanged_policy(&plan).await?;
                 if plan.changed.contains(&Setting::Acl) {
                     self.warn_of_grantees(&plan).await;
                 }
@@ -104,7 +108,9 @@ impl Planner<'_> {
                     .push(format!("bucket {name} has left the file. It stays, with its settings."));
             }
         }
-        self.probe_destinations(&mut plans).await?;
+        if self.trigger != Trigger::NewStore {
+            self.probe_destinations(&mut plans).await?;
+        }
         Ok(plans)
     }
 
@@ -163,8 +169,13 @@ impl Planner<'_> {
         let mut owned = OwnedSettings::new();
         for (name, setting) in SETTINGS {
             let item = format!("bucket {}: {name}", call.bucket());
-            let origin = earlier.get(name).copied();
+            let grants = grants_access(setting, &record);
+            let is_taken_over = self.prune && (grants || node.get(name).is_some());
+            let origin = if is_taken_over { Some(Origin::Created) } else { earlier.get(name).copied() };
             let Some(value) = node.get(name) else {
+                if grants && origin != Some(Origin::Created) {
+                    self.report.undeclared.push(item.clone());
+                }
                 if let Some(origin) = origin.filter(|_| setting.is_set(&record)) {
                     headers.extend(self.withdraw(item, setting, origin));
                 }
@@ -244,6 +255,17 @@ impl Planner<'_> {
             return Err(plan.node.error("Another account has claimed this bucket name. Choose another."));
         }
         Ok(())
+    }
+
+    /// A `Deny` stops matching when its user is renamed, although the policy stays the same.
+    async fn check_unchanged_policy(&mut self, plan: &BucketPlan<'_>) -> Result {
+        if plan.changed.contains(&Setting::Policy) {
+            return Ok(());
+        }
+        let Ok(Some(policy)) = self.front.store.setting::<Policy>(&plan.after) else { return Ok(()) };
+        let problems = self.iam.unmatched_denials(self.front, &policy, &plan.call.principal).await?;
+        let subject = format!("bucket {}", plan.call.bucket());
+        self.iam.report_denials(&subject, plan.node.get("policy"), problems, self.report)
     }
 
     /// An unknown grantee is no mistake, because users outside the file come and go while it stays the same.

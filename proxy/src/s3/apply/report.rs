@@ -1,5 +1,6 @@
 //! The outcome of applying a file.
 
+use std::collections::HashSet;
 use std::fmt;
 
 use http::StatusCode;
@@ -11,7 +12,13 @@ use crate::s3::error::S3Error;
 /// What a run changed, or would change. It holds no secret.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ApplyReport {
-    changes: Vec<Change>,
+    pub(super) changes: Vec<Change>,
+    /// The users, keys and grants that the store has and the file lacks.
+    #[serde(default)]
+    pub(in crate::s3) undeclared: Vec<String>,
+    /// The declared keys that stay revoked.
+    #[serde(default)]
+    pub(in crate::s3) revoked: Vec<String>,
     /// What stays although the file suggests otherwise.
     pub warnings: Vec<String>,
     /// The buckets that need another run. Everything else is applied.
@@ -24,14 +31,25 @@ pub struct ApplyReport {
     pub(super) digest: String,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-struct Change {
-    action: Action,
-    item: String,
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Change {
+    pub(super) action: Action,
+    pub(super) item: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     before: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    after: Option<String>,
+    pub(super) after: Option<String>,
+}
+
+impl Change {
+    /// The entity or bucket, such as `user app` for `user app: key app`.
+    fn subject(&self) -> &str {
+        self.item.split_once(": ").map_or(&self.item, |(subject, _)| subject)
+    }
+
+    pub(super) fn bucket(&self) -> Option<&str> {
+        self.subject().strip_prefix("bucket ")
+    }
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -48,6 +66,27 @@ impl ApplyReport {
         self.changes
             .iter()
             .map(|change| format!("{} {}", format!("{:?}", change.action).to_lowercase(), change.item))
+    }
+
+    /// The users, keys and grants that the store has and the file lacks, such as `user app: policy readwrite`.
+    pub fn undeclared(&self) -> &[String] {
+        &self.undeclared
+    }
+
+    /// For a dry run, one line for each way in which the store differs from the file.
+    pub fn differences(&self) -> Vec<String> {
+        let undeclared = self.undeclared.iter().map(|item| format!("{item} is not in the file"));
+        let revoked = self.revoked.iter().map(|key| format!("{key} was revoked by hand"));
+        self.changes().map(|change| format!("it would {change}")).chain(undeclared).chain(revoked).collect()
+    }
+
+    /// False if the changes only create entities and buckets. An addition to an existing one can be a `Deny`.
+    pub fn may_revoke(&self) -> bool {
+        let created = self.changes.iter().filter(|change| matches!(change.action, Action::Create));
+        let created: HashSet<&str> = created.map(|change| change.item.as_str()).collect();
+        self.changes
+            .iter()
+            .any(|change| !matches!(change.action, Action::Create) || !created.contains(change.subject()))
     }
 
     pub(in crate::s3) fn add(&mut self, action: Action, item: String) {

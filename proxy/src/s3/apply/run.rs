@@ -17,7 +17,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ledger::{BEING_WRITTEN, Ledger, OwnedSettings};
 use super::plan::{BucketPlan, Planner};
+use super::report::Change;
 use super::settings::Setting;
+use super::trail::PendingChanges;
 use super::{ApplyReport, Declaration, Result};
 use crate::access::BUCKET_CREATOR;
 use crate::http::RequestBody;
@@ -43,6 +45,8 @@ pub(super) enum Trigger<'a> {
     Start,
     /// Only these buckets are left to do.
     Resume(&'a [String]),
+    /// Only a plan, as if no bucket existed.
+    NewStore,
 }
 
 fn unavailable(message: String) -> S3Error {
@@ -54,6 +58,12 @@ fn partly_applied(error: S3Error) -> S3Error {
     S3Error::new(error.status, error.code, message)
 }
 
+/// The result of a change, once the IAM records are written. A bucket with a failure may have some of its settings.
+fn status_of(change: &Change, report: &ApplyReport, are_buckets_written: bool) -> StatusCode {
+    let is_done = |bucket: &str| are_buckets_written && report.unfinished.iter().all(|name| name != bucket);
+    if change.bucket().is_none_or(is_done) { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
 impl S3Front {
     pub(super) async fn run_apply(
         &self,
@@ -61,19 +71,31 @@ impl S3Front {
         file: &Declaration,
         trigger: Trigger<'_>,
     ) -> Result<ApplyReport> {
+        let has_one_node = self.store.current_map().has_one_node();
+        let advance = |ledger: &Ledger| ledger.advance(file, trigger, has_one_node);
         for _ in 0..ATTEMPTS {
-            let snapshot = self.wait_for_writer(call.account(), file).await?;
+            let snapshot = self.wait_for_writer(call.account(), file, &advance).await?;
             let mut report = ApplyReport::default();
-            let ledger = snapshot.ledger().advance(file)?;
+            let ledger = advance(snapshot.ledger())?;
             report.digest = ledger.digest.clone();
             let is_current = ledger.digest == snapshot.ledger().digest;
             let mut iam = match trigger {
                 Trigger::Resume(_) if is_current => IamPlan::unchanged(&snapshot),
                 _ => Box::pin(self.plan_iam(&call.principal, file, &snapshot, ledger, &mut report)).await?,
             };
-            let mut planner = Planner { front: self, iam: &iam, report: &mut report, trigger };
+            let mut planner =
+                Planner { front: self, iam: &iam, report: &mut report, trigger, prune: file.prune };
             let mut buckets = Box::pin(planner.plan(call, file.root.map("buckets")?)).await?;
-            if !is_current && !snapshot.ledger().digest.is_empty() && report.changes().len() == 0 {
+            // A start only logs its report, and must not wait for every bucket of the account.
+            if trigger == Trigger::Command || file.dry_run || iam.renames {
+                Box::pin(self.review_other_buckets(call, file, &iam, &mut report)).await?;
+            }
+            let may_overtake = trigger == Trigger::Command || !has_one_node;
+            if may_overtake
+                && !is_current
+                && !snapshot.ledger().digest.is_empty()
+                && report.changes().len() == 0
+            {
                 report.warnings.push(
                     "this file replaces another one. A node that starts with that one will skip it.".into(),
                 );
@@ -102,23 +124,39 @@ impl S3Front {
             }
 
             iam.ledger.sequence += 1;
-            if Box::pin(self.commit_iam(&snapshot, &iam)).await? {
-                let leases = sleep(OUTLAST);
-                let written = match iam.ledger.writer {
-                    Some(writer) => {
-                        Box::pin(self.write_buckets(call.account(), writer, &buckets, &mut report)).await
-                    }
-                    None => Ok(()),
-                };
-                leases.await;
-                written.map_err(partly_applied)?;
-                return Ok(report);
+            let pending = PendingChanges::new(call, &report);
+            match Box::pin(self.commit_iam(&snapshot, &iam)).await {
+                Ok(true) => {}
+                Ok(false) => {
+                    pending.discard();
+                    continue;
+                }
+                Err(error) => {
+                    pending.record(|_| error.status.as_u16()).await;
+                    return Err(error);
+                }
             }
+            let leases = sleep(OUTLAST);
+            let written = match iam.ledger.writer {
+                Some(writer) => {
+                    Box::pin(self.write_buckets(call.account(), writer, &buckets, &mut report)).await
+                }
+                None => Ok(()),
+            };
+            pending.record(|change| status_of(change, &report, written.is_ok()).as_u16()).await;
+            leases.await;
+            written.map_err(partly_applied)?;
+            return Ok(report);
         }
         Err(S3Error::slow_down())
     }
 
-    async fn wait_for_writer(&self, account: &str, file: &Declaration) -> Result<Snapshot> {
+    async fn wait_for_writer(
+        &self,
+        account: &str,
+        file: &Declaration,
+        advance: &(dyn Fn(&Ledger) -> Result<Ledger> + Sync),
+    ) -> Result<Snapshot> {
         let mut sequence = None;
         let mut since = Instant::now();
         loop {
@@ -131,7 +169,7 @@ impl S3Front {
                 return Ok(snapshot);
             }
             // An outdated file need not wait.
-            ledger.advance(file)?;
+            advance(ledger)?;
             sleep(POLL).await;
         }
     }

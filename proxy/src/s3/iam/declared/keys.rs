@@ -155,6 +155,7 @@ impl Merge<'_> {
             self.report
                 .warnings
                 .push(format!("{name} was revoked by hand, and stays so. Give it a new secret."));
+            self.report.revoked.push(name.clone());
         }
         let origin = if is_stored || is_deleted {
             earlier.map(|old| old.origin).unwrap_or_default()

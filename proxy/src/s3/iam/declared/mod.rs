@@ -7,6 +7,7 @@ mod entities;
 mod export;
 mod keys;
 mod parts;
+mod undeclared;
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use super::{Issuers, Keys, Result};
 use crate::policy::{Policy, PolicyKind, account_id, account_number};
 use crate::s3::S3Front;
 use crate::s3::apply::ledger::Ledger;
+use crate::s3::apply::node::Node;
 use crate::s3::apply::{ApplyReport, Declaration};
 use crate::s3::error::S3Error;
 use crate::s3::keys::is_limited;
@@ -40,6 +42,10 @@ const SECTIONS: [(&str, Kind); 5] = [
 pub(in crate::s3) struct Snapshot(Arc<Account>);
 
 impl Snapshot {
+    pub(in crate::s3) fn empty() -> Snapshot {
+        Snapshot(Arc::default())
+    }
+
     pub(in crate::s3) fn ledger(&self) -> &Ledger {
         &self.0.records.declared
     }
@@ -56,6 +62,8 @@ pub(in crate::s3) struct IamPlan {
     /// The access keys that `index` does not yet point at the account.
     unclaimed: Vec<String>,
     index: Arc<Account>,
+    /// Whether a user or role may continue under another name.
+    pub(in crate::s3) renames: bool,
 }
 
 impl IamPlan {
@@ -65,6 +73,7 @@ impl IamPlan {
             ledger: snapshot.ledger().clone(),
             unclaimed: Vec::new(),
             index: Arc::default(),
+            renames: false,
         }
     }
 
@@ -109,10 +118,48 @@ impl IamPlan {
         policy: &Policy,
         author: &Principal,
     ) -> Result {
-        let problems =
-            front.unmatched_denials_in(Some(&self.records), policy, PolicyKind::Bucket, author).await?;
+        let problems = self.unmatched_denials(front, policy, author).await?;
         problems.into_iter().next().map_or(Ok(()), |problem| Err(S3Error::invalid_request(problem)))
     }
+
+    /// A message for each principal that a bucket policy denies, and that would match nobody.
+    pub(in crate::s3) async fn unmatched_denials(
+        &self,
+        front: &S3Front,
+        policy: &Policy,
+        author: &Principal,
+    ) -> Result<Vec<String>> {
+        front.unmatched_denials_in(Some(&self.records), policy, PolicyKind::Bucket, author).await
+    }
+
+    /// Handles the unmatched denials of a policy that this run does not change. They are a mistake only if the file
+    /// declares the policy and renames a principal. A file that merely removes one must be able to revoke its keys.
+    pub(in crate::s3) fn report_denials(
+        &self,
+        subject: &str,
+        declared: Option<&Node>,
+        problems: Vec<String>,
+        report: &mut ApplyReport,
+    ) -> Result {
+        for problem in problems {
+            match declared {
+                Some(node) if self.renames => return Err(node.error(format!("{subject}: {problem}"))),
+                _ => report.warnings.push(format!("{subject}: {problem}")),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether one user or role goes while another arrives or takes over a key.
+fn may_rename(before: &Records, after: &Records) -> bool {
+    let lacks_one_of = |records: &Records, other: &Records| {
+        other.all(Kind::User).chain(other.all(Kind::Role)).any(|record| records.get(&record.id).is_none())
+    };
+    let has_moved_key = |user: &Record| {
+        user.keys.keys().any(|key| before.user_of_key(key).is_some_and(|holder| holder.id != user.id))
+    };
+    lacks_one_of(after, before) && (lacks_one_of(before, after) || after.all(Kind::User).any(has_moved_key))
 }
 
 /// The records while the file is merged into them.
@@ -200,7 +247,8 @@ impl S3Front {
         ledger: Ledger,
         report: &mut ApplyReport,
     ) -> Result<IamPlan> {
-        let before = &snapshot.0.records;
+        let taken_over = file.prune.then(|| undeclared::take_over(&snapshot.0.records));
+        let before = taken_over.as_ref().unwrap_or(&snapshot.0.records);
         let declared_keys = keys::parse(file)?;
         let (current, mut versions) = self.accepted_keys().await?;
         versions.insert(0, current);
@@ -220,8 +268,12 @@ impl S3Front {
         merge.records.note_aliases(owner);
         merge.entities()?;
         merge.keys(&declared_keys)?;
-        let Merge { records, ledger, .. } = merge;
-        self.check_principals(owner, file, before, &records).await?;
+        if file.prune {
+            merge.prune_keys();
+        }
+        merge.list_undeclared();
+        let Merge { records, ledger, report, .. } = merge;
+        let renames = may_rename(before, &records);
 
         let number = account_number(&owner.account);
         let index = self.key_index().await?;
@@ -247,7 +299,9 @@ impl S3Front {
             }
             unclaimed.extend((!is_claimed).then(|| key.id.clone()));
         }
-        Ok(IamPlan { records, ledger, unclaimed, index })
+        let plan = IamPlan { records, ledger, unclaimed, index, renames };
+        self.check_principals(owner, file, before, &plan, report).await?;
+        Ok(plan)
     }
 
     /// The checks of CreateUser and of trust policies that need I/O.
@@ -256,7 +310,8 @@ impl S3Front {
         owner: &Principal,
         file: &Declaration,
         before: &Records,
-        after: &Records,
+        plan: &IamPlan,
+        report: &mut ApplyReport,
     ) -> Result {
         for (name, node) in file.root.map("users")? {
             let is_new = before.named(Kind::User, name).is_none();
@@ -266,14 +321,19 @@ impl S3Front {
         }
         for (name, node) in file.root.map("roles")? {
             let trust = node.require("trust")?;
-            if before.named(Kind::Role, name).is_some_and(|old| trust.is_policy(&old.role.trust)) {
-                continue;
-            }
-            let policy = trust.parse_policy(|json| compile(&json, PolicyKind::Trust))?;
-            let problems = self.unmatched_denials_in(Some(after), &policy, PolicyKind::Trust, owner).await?;
-            if let Some(problem) = problems.first() {
+            let is_unchanged =
+                before.named(Kind::Role, name).is_some_and(|old| trust.is_policy(&old.role.trust));
+            let policy = match trust.parse_policy(|json| compile(&json, PolicyKind::Trust)) {
+                // An earlier release may have accepted it.
+                Err(_) if is_unchanged => continue,
+                policy => policy?,
+            };
+            let problems =
+                self.unmatched_denials_in(Some(&plan.records), &policy, PolicyKind::Trust, owner).await?;
+            if let Some(problem) = problems.first().filter(|_| !is_unchanged) {
                 return Err(trust.error(problem));
             }
+            plan.report_denials(&format!("role {name}"), Some(trust), problems, report)?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The lists and maps of a declared entity. Items that were added by hand stay.
+//! The lists and maps of a declared entity. Items that were added by hand stay, unless the run prunes.
 
 use std::collections::BTreeMap;
 
@@ -122,7 +122,7 @@ impl Merge<'_> {
         Ok(())
     }
 
-    fn item_label(&self, record: &Record, part: Part, key: &str) -> String {
+    pub(super) fn item_label(&self, record: &Record, part: Part, key: &str) -> String {
         let name = self.records.get(key).map_or(key, |target| &target.name);
         format!("{}: {} {name}", label(record), part.noun())
     }
