@@ -2,10 +2,14 @@
 //!
 //! `println!` panics where nobody reads any more, as after `kodiak … | head`. A command then ends, and a store that
 //! serves goes on.
+//!
+//! Names come from users, so every line is printed without the characters that could control a terminal.
 
 use std::fmt::Arguments;
 use std::io::{ErrorKind, Write};
 use std::process::exit;
+
+use kodiak_proxy::observe::printable;
 
 /// Prints a line of a command, which ends if nobody reads it.
 #[macro_export]
@@ -21,6 +25,11 @@ pub use {say, tell};
 
 /// See [`say!`]. Whoever read, as `head`, has seen enough: that is no failure.
 pub fn line(text: Arguments<'_>) {
+    raw_line(&escaped(text));
+}
+
+/// Like [`line`], for text whose control characters are meant.
+pub fn raw_line(text: &str) {
     match writeln!(std::io::stdout().lock(), "{text}") {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => exit(0),
@@ -33,12 +42,25 @@ pub fn line(text: Arguments<'_>) {
 
 /// See [`tell!`].
 pub fn line_or_nothing(text: Arguments<'_>) {
-    let _ = writeln!(std::io::stdout().lock(), "{text}");
+    let _ = writeln!(std::io::stdout().lock(), "{}", escaped(text));
 }
 
 /// Prints a line to standard error, where somebody may have closed it.
 pub fn complain(text: Arguments<'_>) {
-    let _ = writeln!(std::io::stderr().lock(), "{text}");
+    let _ = writeln!(std::io::stderr().lock(), "{}", escaped(text));
+}
+
+/// Keeps line breaks and tabs. JSON and quoted YAML keep their meaning.
+fn escaped(text: Arguments<'_>) -> String {
+    const LAYOUT: [char; 2] = ['\n', '\t'];
+    let text = text.to_string();
+    let mut safe = String::with_capacity(text.len());
+    for piece in text.split_inclusive(LAYOUT) {
+        let content = piece.strip_suffix(LAYOUT).unwrap_or(piece);
+        safe.push_str(&printable(content));
+        safe.push_str(&piece[content.len()..]);
+    }
+    safe
 }
 
 /// Like `{error:#}`, but does not repeat a cause that an error has already quoted.
@@ -50,6 +72,12 @@ pub fn with_causes(error: &anyhow::Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn only_the_layout_of_a_text_reaches_the_terminal() {
+        let printed = super::escaped(format_args!("a\x1b[2J\r\n\t한글 \u{202e}b\u{9b}\n"));
+        assert_eq!(printed, "a\\u001b[2J\\u000d\n\t한글 \\u202eb\\u009b\n");
+    }
+
     #[test]
     fn a_quoted_cause_is_not_repeated() {
         let error =

@@ -137,7 +137,7 @@ def test_replication_waits_for_its_destination(new_node):
     file = examples("apply-reference.md")[1]
     with ReservedPort() as reserved:
         address = reserved.address
-        target = new_node("target").up(*STORE_ONLY, "--listen", address)
+        target = new_node("target").up(*STORE_ONLY, "--listen", address, "--metrics", FREE_PORT)
         apply(target, {"buckets": {"photos-copy": {}}, "users": {"source": user("source")}})
         source = new_node("source").up(*STORE_ONLY)
         keys = {"access_key": "source", "secret_key": SECRETS["APP_SECRET"]}

@@ -144,6 +144,9 @@ def test_a_write_chooses_its_class(site):
     unchanged = B | {"Key": "large", "CopySource": "data/parts", "StorageClass": "GLACIER"}
     assert error_of(site.s3.copy_object, **unchanged) == "InvalidStorageClass"
     unchanged = B | {"Key": "parts", "CopySource": "data/parts", "StorageClass": "COLD"}
+    # As on AWS, so that a bulk change of class can be repeated.
+    site.s3.copy_object(**B, Key="usual", CopySource="data/usual", StorageClass="COLD")
+    del unchanged["StorageClass"]
     assert error_of(site.s3.copy_object, **unchanged) == "InvalidRequest"
 
 

@@ -4,6 +4,7 @@ import json
 
 import pytest
 from botocore.exceptions import ClientError
+from framework import Api
 from probes import iam_client
 from sites import OWNER, B, Minio, Site, rules, status_of
 
@@ -164,9 +165,45 @@ def test_the_dialect_of_minio_is_translated(near, root, request):
     minio.s3.put_bucket_policy(**B, Policy=policy(public("data") | {"Principal": {"AWS": "other"}}))
     minio.s3.create_multipart_upload(**B, Key="open")
     plan = manage(near, "plan", **JOB).json()
-    [error], [ids, unlisted, uploads] = plan["errors"], plan["warnings"]
+    [error], [cors, expiry, ids, unlisted, uploads] = plan["errors"], plan["warnings"]
     assert "principal" in error and "Version IDs" in ids and "multipart uploads" in uploads and "a/b" in unlisted
+    assert "CORS rule" in cors and "AbortIncompleteMultipartUpload" in expiry
     minio.s3.put_bucket_policy(**B, Policy=json.dumps(json.loads(policy(public("data"))) | {"Id": "named"}))
     assert manage(near, "start", **JOB).ok
     assert near.send("GET", "/moved?policy").json()["Id"] == "named"
     assert near.s3.get_bucket_lifecycle_configuration(Bucket="moved")["Rules"] == [rule | {"Filter": {}}]
+    asked = {"Origin": "https://app.example.com", "Access-Control-Request-Method": "PUT"}
+    assert Api(near.url).send("OPTIONS", "/moved/k", headers=asked).ok
+    assert manage(near, "start", **JOB | {"bucket": "closed"}, skip_settings=["cors"]).ok
+    assert Api(near.url).send("OPTIONS", "/closed/k", headers=asked).status_code == 403
+
+
+def test_an_existing_bucket_keeps_its_settings(near, far):
+    def lock(site, bucket, mode, days):
+        site.create(bucket, locked=True)
+        rule = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": mode, "Days": days}}}
+        site.s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration=rule)
+        rules = [ON | {"ID": "all", "Filter": {}, "Expiration": {"Days": days}}]
+        site.s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
+
+    lock(far, "data", "GOVERNANCE", 7)
+    far.s3.put_bucket_tagging(**B, Tagging={"TagSet": [TAG]})
+    far.s3.put_bucket_policy(**B, Policy=policy(public("data")))
+    lock(near, "moved", "COMPLIANCE", 3650)
+    near.s3.put_public_access_block(Bucket="moved", PublicAccessBlockConfiguration={"BlockPublicPolicy": True})
+
+    plan = manage(near, "plan", **JOB).json()
+    assert plan["settings"] == ["versioning", "tags", "policy"]
+    assert sum("--replace-setting" in warning for warning in plan["warnings"]) == 2
+    [error] = plan["errors"]
+    assert "BlockPublicPolicy" in error and "BlockPublicPolicy" in manage(near, "start", **JOB).text
+
+    near.run("import start far/data --to moved --skip-setting policy --replace-setting lifecycle")
+    assert "<Mode>COMPLIANCE</Mode><Days>3650</Days>" in near.send("GET", "/moved?object-lock").text
+    assert "<Days>7</Days>" in near.send("GET", "/moved?lifecycle").text
+    assert near.s3.get_bucket_tagging(Bucket="moved")["TagSet"] == [TAG]
+
+    far.create("paused", versioned=True)
+    far.s3.put_bucket_versioning(Bucket="paused", VersioningConfiguration={"Status": "Suspended"})
+    near.create("paused", versioned=True)
+    assert "versioning differs" in manage(near, "plan", remote="far", source="paused", bucket="paused").text

@@ -8,6 +8,7 @@ use clap::Subcommand;
 use hyper::Method;
 use kodiak_node::output::say;
 use kodiak_node::s3_client::Target;
+use kodiak_proxy::observe::printable;
 use serde::{Deserialize, Serialize};
 
 /// See `kodiak bucket --help`.
@@ -76,7 +77,7 @@ pub fn run(command: BucketCommand) -> Result<()> {
             say!("{}", serde_json::to_string_pretty(&list(&target)?)?)
         }
         BucketCommand::List { target, json: false } => {
-            list(&target)?.iter().for_each(|Bucket { name, created }| say!("{created}  {name}"));
+            list(&target)?.iter().for_each(|Bucket { name, created }| say!("{created}  {}", printable(name)));
         }
     }
     Ok(())

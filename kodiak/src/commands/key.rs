@@ -90,6 +90,9 @@ struct Expiring<T> {
     key: T,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
+    /// The access key that created this one no longer works.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    ended: bool,
 }
 
 fn parse_expiry(text: &str) -> Result<String> {
@@ -133,7 +136,7 @@ fn create(Create { bucket, prefix, read_only, description, expires, common }: Cr
         read_only,
         description: description.unwrap_or_default(),
     };
-    let request = serde_json::to_vec(&Expiring { key: limits, expires })?;
+    let request = serde_json::to_vec(&Expiring { key: limits, expires, ended: false })?;
     let body = common.target.call(Method::POST, KEYS_ROUTE, "", request)?;
     let created: Expiring<LimitedKey> = serde_json::from_slice(&body).context(UNEXPECTED)?;
     if common.json {
@@ -170,8 +173,9 @@ fn list(common: &Common) -> Result<()> {
     Ok(())
 }
 
-fn describe(Expiring { key: LimitedKey { limits, .. }, expires }: &Expiring<LimitedKey>) -> String {
+fn describe(Expiring { key: LimitedKey { limits, .. }, expires, ended }: &Expiring<LimitedKey>) -> String {
     let until = expires.as_ref().map(|time| format!(" until {time}")).unwrap_or_default();
     let access = if limits.read_only { "read-only" } else { "read-write" };
-    format!("s3://{}/{}* ({access}{until})", limits.bucket, limits.prefix)
+    let end = if *ended { ", ended with its creator's access key" } else { "" };
+    format!("s3://{}/{}* ({access}{until}{end})", limits.bucket, limits.prefix)
 }

@@ -197,6 +197,7 @@ fn start(arguments: Up, bootstrap: &Bootstrap) -> Result<()> {
         return already(&folder, &arguments, bootstrap);
     };
     kodiak_node::checkpoint::restore::check_complete(&folder)?;
+    kodiak_node::bootstrap::variables::check_spelling(&folder)?;
 
     let first_start = FirstStart::begin(&folder, &shape)?;
     let served = create_and_serve(folder, lock, &shape, &arguments, bootstrap);

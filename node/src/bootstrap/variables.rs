@@ -8,10 +8,26 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::config::data::CONFIG;
+use crate::config::layers::near_misses;
+use crate::output::complain;
+
 const MAX_LENGTH: usize = 256;
 /// Found in the placeholders of manuals and templates, once punctuation is removed.
 const PLACEHOLDERS: [&str; 6] =
     ["minioadmin", "miniosecret", "changeme", "examplekey", "yoursecret", "yourpassword"];
+
+/// Refuses a variable that is nearly a real one, unless `folder` has a store already. That must still start.
+pub fn check_spelling(folder: &Path) -> Result<()> {
+    let misses = near_misses();
+    if !folder.join(CONFIG).exists() && !misses.is_empty() {
+        bail!("{}", misses.join("\n"));
+    }
+    for miss in misses {
+        complain(format_args!("Warning: {miss}."));
+    }
+    Ok(())
+}
 
 /// The value of a variable.
 pub fn text(name: &str) -> Result<Option<String>> {

@@ -55,6 +55,8 @@ impl Sources {
             };
             facts.findings.extend(unlisted::finding(&own));
             facts.findings.extend(crate::bootstrap::apply::findings());
+            let near_misses = crate::config::layers::near_misses().into_iter();
+            facts.findings.extend(near_misses.map(|message| Code::VARIABLE_IGNORED.finding(message)));
             match agreement::digests(&own) {
                 Ok(digests) => facts.settings = digests,
                 Err(error) => facts.findings.push(unknown("its shared settings", format!("{error:#}"))),
@@ -80,12 +82,14 @@ impl Sources {
             facts.findings.push(Code::NODE_PROBLEM.finding(problem.to_owned()));
         }
 
-        let (cloud, wrong_key, drift) = tokio::join!(
+        let current = self.reloader.settings();
+        let (cloud, wrong_key, ended_keys, drift) = tokio::join!(
             self.read_cloud(),
             Box::pin(root_key::finding(&self.losses.store)),
+            Box::pin(super::limited_keys::finding(&current, &self.losses.store)),
             crate::bootstrap::drift::finding()
         );
-        facts.findings.extend(wrong_key.into_iter().chain(drift));
+        facts.findings.extend([wrong_key, ended_keys, drift].into_iter().flatten());
         let cloud = cloud.map_err(|error| format!("{error:#}"));
         let has_disks = settings.volume.is_some() || settings.compute.is_some();
         facts.cloud = (cloud.is_ok() || has_disks && settings.uses_database()).then_some(cloud);

@@ -91,6 +91,8 @@ codes! {
     OLDER_RELEASE = "older-release", Notice;
     APPLY_OUTDATED = "apply-outdated", Notice;
     STORE_DIFFERS = "store-differs", Notice;
+    VARIABLE_IGNORED = "variable-ignored", Notice;
+    LIMITED_KEYS_ENDED = "limited-keys-ended", Notice;
     RECOVERY_KIT = "recovery-kit", Notice;
     REPLICATION_UNCONFIRMED = "replication-unconfirmed", Notice;
 }

@@ -9,6 +9,7 @@ mod empty_rings;
 mod facts;
 mod finding;
 mod gather;
+mod limited_keys;
 pub mod margin;
 mod monitor;
 pub(crate) mod moves;

@@ -27,7 +27,7 @@ impl Filter {
         let is = |wanted: &Option<String>, name: &str| wanted.as_deref().is_none_or(|wanted| wanted == name);
         is(&self.account, &names.account)
             && is(&self.bucket, &names.bucket)
-            && (is(&self.user, &names.user) || is(&self.user, &names.limited_key))
+            && [&names.user, &names.limited_key, &names.access_key].iter().any(|name| is(&self.user, name))
             && self.key.as_deref().is_none_or(|prefix| names.key.starts_with(prefix))
             && (self.status.is_empty()
                 || self.status.iter().any(|it| (it.low..=it.high).contains(&draft.status)))

@@ -32,7 +32,7 @@ fn other() -> Labels {
 
 /// The exporter takes a backslash for the start of an escape, which would give two names one series.
 fn label(name: &str) -> String {
-    name.replace('\\', r"\\")
+    super::printable(&name.replace('\\', r"\\")).into_owned()
 }
 
 /// This node's requests by bucket.

@@ -29,6 +29,9 @@ pub struct Request<'a> {
     pub(super) user: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
     pub(super) limited_key: Cow<'a, str>,
+    /// Only of a request that has failed.
+    #[serde(borrow, skip_serializing_if = "str::is_empty")]
+    pub(super) access_key: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
     pub(super) account: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
@@ -98,6 +101,7 @@ impl<'a> Request<'a> {
             address: draft.address,
             user: Cow::Borrowed(&draft.names.user),
             limited_key: Cow::Borrowed(&draft.names.limited_key),
+            access_key: Cow::Borrowed(if draft.status >= 400 { &draft.names.access_key } else { "" }),
             account: Cow::Borrowed(&draft.names.account),
             bucket: Cow::Borrowed(&draft.names.bucket),
             key: Cow::Borrowed(&draft.names.key),

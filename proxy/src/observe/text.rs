@@ -82,7 +82,8 @@ impl Display for Request<'_> {
             _ => write!(line, "{bucket}/{key}")?,
         }
 
-        let user = [&self.limited_key, &self.user].into_iter().find(|name| !name.is_empty());
+        let user =
+            [&self.limited_key, &self.user, &self.access_key].into_iter().find(|name| !name.is_empty());
         write!(line, "  {}", user.map_or("-", |name| name))?;
         if let Some(address) = self.address {
             write!(line, " {address}")?;

@@ -75,7 +75,7 @@ pub use apply::{ApplyError, ApplyReport, Declaration, ROUTE as APPLY_ROUTE, Secr
 pub use auth::caller::Caller;
 pub use auth::client::AdminClient;
 pub use iam::{CHECK_ACCESS_ROUTE, CREDENTIALS_ROUTE, IMPORT_USERS_ROUTE, Issuers, WebTokenError};
-pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE};
+pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE, limited_keys_of_other_access_keys};
 pub use minio::HealthCheck;
 pub use moves::ROUTE as MOVE_ROUTE;
 pub use remote::{Remote, Transport};

@@ -19,6 +19,8 @@ use crate::observe::{Observer, TOP_ROUTE, TRACE_ROUTE, USAGE_ROUTE, UsageError, 
 pub(super) const ROUTES: [&str; 3] = [USAGE_ROUTE, TRACE_ROUTE, TOP_ROUTE];
 /// A query is passed on to the other nodes, which accept only small messages.
 const MAX_QUERY: usize = 8 << 10;
+/// That of a key imported from MinIO.
+const SHORTEST_SECRET: usize = 8;
 
 /// Call it after the authentication. `access_key` may be empty.
 pub(super) fn call(call: &Call, access_key: &str) {
@@ -28,6 +30,26 @@ pub(super) fn call(call: &Call, access_key: &str) {
         names.key.set(call.key());
         if call.scope.is_some() {
             names.limited_key.set(access_key);
+        }
+    });
+}
+
+/// Only the first call of a request counts.
+pub(super) fn access_key(key: &str, is_known: bool) {
+    record::describe(|names| {
+        if !names.access_key.is_empty() {
+            return;
+        }
+        // A client that has swapped its two values sends its secret as the key.
+        let is_generated = || {
+            key.len() <= 32
+                && key.bytes().all(|it| it.is_ascii_uppercase() || it.is_ascii_digit())
+                && !key.bytes().all(|it| it.is_ascii_hexdigit())
+        };
+        if is_known || key.len() < SHORTEST_SECRET || is_generated() {
+            names.access_key.set(key);
+        } else {
+            names.access_key.format(format_args!("{key:.3}…"));
         }
     });
 }

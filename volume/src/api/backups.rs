@@ -146,6 +146,9 @@ async fn create(
         metadata: new.metadata.unwrap_or_default().into(),
     };
     call.permit_backup_metadata(&volume.project_id, &Attributes::new(), &wanted.metadata)?;
+    if let Some(container) = &wanted.container {
+        volumes.check_container(container)?;
+    }
     let who = call.whoever();
     let size = snapshot.as_ref().map_or(volume.size, |snapshot| snapshot.size);
     let spare_quota = match call.is_service() {

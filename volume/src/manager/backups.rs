@@ -193,6 +193,18 @@ impl Volumes {
         Ok(Place { store, seal })
     }
 
+    /// Refuses a container that is nearly the name of an external store, because its backups would stay in this cloud.
+    pub(crate) fn check_container(&self, container: &str) -> Result<()> {
+        let stores = self.chunks.stores();
+        match stores.keys().find(|store| is_misspelling(container, store)) {
+            Some(store) if !stores.contains_key(container) => Err(Error::invalid(format!(
+                "The container {container:?} is nearly the external store {store}, and would keep the backup in this cloud. \
+                 Use {store}, or a name that differs more."
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// The store elsewhere that a container is.
     fn elsewhere(&self, container: &str) -> Option<String> {
         self.chunks.stores().contains_key(container).then(|| container.to_owned())
@@ -414,6 +426,13 @@ async fn back_up_from(
         }
     }
     Ok(())
+}
+
+/// Allows for case, punctuation, and one wrong letter, or two in a longer name.
+fn is_misspelling(typed: &str, name: &str) -> bool {
+    let letters = |text: &str| text.to_lowercase().replace(|it: char| !it.is_alphanumeric(), "");
+    let name = letters(name);
+    strsim::osa_distance(&letters(typed), &name) <= (name.len() / 3).min(2)
 }
 
 /// The bytes of the last backup of the same volume in the same container.

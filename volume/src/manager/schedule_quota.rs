@@ -67,6 +67,10 @@ impl Series {
     }
 }
 
+fn container_of(metadata: &Attributes) -> Option<&str> {
+    metadata.get(crate::model::CONTAINER)?.as_str()
+}
+
 fn is_automatic(backup: &Attributes) -> bool {
     is_scheduled(backup) || backup.contains_key(SERVER_BACKUP)
 }
@@ -389,6 +393,9 @@ impl Volumes {
         kind: Option<&str>,
         size: i64,
     ) -> Result<()> {
+        if let Some(container) = container_of(metadata) {
+            self.check_container(container)?;
+        }
         let kind = match kind {
             Some(name) => self.named_type(project, name).await?,
             None => None,
@@ -402,6 +409,9 @@ impl Volumes {
 
     /// Checks the schedule that a volume follows with new metadata.
     pub(crate) async fn check_schedule_change(&self, volume: &Volume, new: &Attributes) -> Result<()> {
+        if let Some(container) = container_of(new).filter(|it| container_of(&volume.metadata) != Some(it)) {
+            self.check_container(container)?;
+        }
         if schedule_of(new) == schedule_of(&volume.metadata) {
             return Ok(());
         }

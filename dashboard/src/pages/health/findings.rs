@@ -56,6 +56,8 @@ const TITLES: &[(&str, Text)] = &[
     ("apply-failing", t("The file of buckets and users is not applied")),
     ("apply-outdated", t("A node has an outdated file of buckets and users")),
     ("access-not-revoked", t("A skipped file would revoke access")),
+    ("variable-ignored", t("A misspelt variable is ignored")),
+    ("limited-keys-ended", t("Limited keys end with the old root key")),
     ("store-differs", t("The store differs from its file of buckets and users")),
 ];
 

@@ -39,6 +39,9 @@ pub struct Start {
     /// Leave out a bucket setting, by its name in the dry run. Can be repeated.
     #[arg(long, value_name = "SETTING", value_delimiter = ',')]
     skip_setting: Vec<String>,
+    /// Let the source's setting replace that of an existing bucket. Can be repeated. Default: the bucket keeps its own.
+    #[arg(long, value_name = "SETTING", value_delimiter = ',')]
+    replace_setting: Vec<String>,
     /// Accept content that does not match its ETag or checksum, as from a source whose ETags are not MD5 digests.
     #[arg(long)]
     ignore_checksum: bool,
@@ -60,6 +63,9 @@ pub(super) struct Job<'a> {
     pub bucket: String,
     storage_policy: Option<&'a str>,
     skip_settings: &'a [String],
+    /// Earlier releases refuse the field.
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    replace_settings: &'a [String],
 }
 
 #[derive(Deserialize)]
@@ -83,6 +89,7 @@ impl Start {
             bucket: self.to.as_deref().unwrap_or(source).to_owned(),
             storage_policy: self.storage_policy.as_deref(),
             skip_settings: &self.skip_setting,
+            replace_settings: &self.replace_setting,
         };
         let Some(source) = self.source.as_deref().map(|source| source.trim_end_matches('/')) else {
             return Ok(self.local.iter().map(|bucket| job(None, bucket)).collect());

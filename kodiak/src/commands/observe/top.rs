@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::Args;
-use kodiak_node::output::{complain, say};
+use kodiak_node::output::{complain, raw_line};
 use kodiak_node::s3_client::{TIMEOUT, Target};
 use kodiak_proxy::observe::{self, Disk, TOP_ROUTE, Traffic};
 use serde_json::json;
@@ -70,7 +70,7 @@ pub fn run(Top { sort, limit, interval, count, json, target }: Top) -> Result<()
         if json {
             print_json(&top)?;
         } else {
-            say!("{}", if redraws { CLEAR_SCREEN } else { "" });
+            raw_line(if redraws { CLEAR_SCREEN } else { "" });
             print_lines(&screen(&top));
         }
     }

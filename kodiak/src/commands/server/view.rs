@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 
 use anyhow::Result;
 use kodiak_launch::{Protection, RestorePoint, Server, ServerDisk, Survives};
+use kodiak_node::output::raw_line;
 use kodiak_node::transfers::printable;
 use serde_json::{Value, json};
 
@@ -61,7 +62,11 @@ pub async fn log(Selected { cloud, server, options }: &Selected<'_>, lines: Opti
         // A guest must not drive the user's terminal.
         text.retain(|it| !it.is_control() || matches!(it, '\n' | '\t'));
     }
-    options.print(&json!({ "output": output }), &text);
+    if options.json {
+        options.print(&json!({ "output": output }), &text);
+    } else {
+        raw_line(&text);
+    }
     Ok(())
 }
 

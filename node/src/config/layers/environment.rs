@@ -18,7 +18,7 @@ use crate::config::data::write_secret;
 use crate::config::settings::Settings;
 
 /// Two underscores, because Kubernetes sets `KODIAK_PORT` and others for a Service named `kodiak`.
-const PREFIX: &str = "KODIAK__";
+pub(super) const PREFIX: &str = "KODIAK__";
 pub const FOLDERS: &str = "KODIAK_CONFIG_DIRS";
 const SAVED: &str = "environment.json";
 /// The keys that decide which other keys their table has.
@@ -108,7 +108,7 @@ fn saved(config: &Path) -> Result<BTreeMap<String, String>> {
 }
 
 /// Whether Kubernetes has set the variable for a Service such as `kodiak--test`.
-fn is_service_link(name: &str, value: &str) -> bool {
+pub(super) fn is_service_link(name: &str, value: &str) -> bool {
     let last = name.rsplit("__").next().unwrap_or(name);
     ["_SERVICE_HOST", "_SERVICE_PORT"].iter().any(|part| last.contains(part))
         || last.ends_with("_PORT") && value.contains("://")
@@ -131,7 +131,7 @@ fn key_of(variable: &str, known: &Entries) -> Result<Key> {
 }
 
 /// What serde expects at `key`, such as "a boolean". It has no reflection, so this reads its error for a wrong value.
-fn expected_type(key: &[String], known: &Entries) -> String {
+pub(super) fn expected_type(key: &[String], known: &Entries) -> String {
     let probe = |mut value: serde_json::Value| {
         for (depth, name) in key.iter().enumerate().rev() {
             if naming_fields(&key[..depth]).is_some() {

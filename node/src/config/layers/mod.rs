@@ -5,6 +5,7 @@ mod environment;
 mod files;
 pub mod inherited;
 pub mod listing;
+mod near_miss;
 pub mod salvage;
 
 use std::fmt;
@@ -19,6 +20,7 @@ use entries::{Entries, Entry, dotted, is_within};
 use environment::Environment;
 pub(crate) use environment::FOLDERS;
 pub use environment::ignore_saved_environment;
+pub(crate) use near_miss::near_misses;
 
 /// The drop-in directory beside `kodiak.toml`.
 const DROP_INS: &str = "kodiak.d";

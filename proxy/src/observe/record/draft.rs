@@ -68,6 +68,8 @@ pub(crate) struct Names {
     pub(crate) operation: Text,
     pub(crate) user: Text,
     pub(crate) limited_key: Text,
+    /// The key that the request names, whether or not its signature is right. An unknown one is shortened.
+    pub(crate) access_key: Text,
     /// The bucket's account.
     pub(crate) account: Text,
     pub(crate) bucket: Text,
@@ -110,8 +112,8 @@ impl Draft {
         let Draft { id, names, message, rule, calls, .. } = std::mem::take(self);
         *self = Draft { id, names, message, rule, calls, ..Draft::default() };
 
-        let Names { operation, user, limited_key, account, bucket, key } = &mut self.names;
-        for text in [user, limited_key, account, bucket, key, &mut self.message, &mut self.rule] {
+        let Names { operation, user, limited_key, access_key, account, bucket, key } = &mut self.names;
+        for text in [user, limited_key, access_key, account, bucket, key, &mut self.message, &mut self.rule] {
             text.0.clear();
         }
         self.calls.clear();

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 use serde_saphyr::granit_parser::{Event, ParseResult, Parser, ScalarKind};
+use unicode_properties::{GeneralCategory, UnicodeGeneralCategory};
 
 use super::Result;
 use super::node::{Content, Node, mistake};
@@ -177,6 +178,10 @@ fn scalar(text: &str) -> String {
         '"' | '\\' => format!("\\{c}"),
         _ if c.is_control() || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c) => {
             format!("\\u{:04x}", u32::from(c))
+        }
+        // It would be printed as a pair of surrogates, which YAML lacks.
+        _ if c.len_utf16() > 1 && c.general_category() == GeneralCategory::Format => {
+            format!("\\U{:08x}", u32::from(c))
         }
         _ => c.to_string(),
     };

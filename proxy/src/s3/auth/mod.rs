@@ -185,18 +185,21 @@ impl S3Front {
         access_key: &str,
         token: Option<&str>,
     ) -> Result<(Secret, Holder), S3Error> {
-        match self.session(access_key, token).await? {
-            Some(session) => {
+        let found = match self.session(access_key, token).await {
+            Ok(Some(session)) => {
                 if let Some(origin) = session.origin_key() {
                     rate_limits::note_access_key(origin);
                 }
                 Box::pin(self.session_holder(&session)).await
             }
-            None => {
+            Ok(None) => {
                 rate_limits::note_access_key(access_key);
                 self.long_term_key(access_key).await
             }
-        }
+            Err(error) => Err(error),
+        };
+        super::observe::access_key(access_key, found.is_ok());
+        found
     }
 
     pub(super) async fn long_term_key(&self, access_key: &str) -> Result<(Secret, Holder), S3Error> {

@@ -11,7 +11,7 @@ pub(super) mod routes;
 use std::sync::Arc;
 
 use http::StatusCode;
-use kodiak_auth::{AuthError, Credential, Secret};
+use kodiak_auth::{AuthError, Credential, Principal, Secret};
 use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -22,7 +22,7 @@ use super::call::Call;
 use super::error::S3Error;
 use super::iam::{KeyVersion, OldKey};
 use crate::policy::Scope;
-use crate::store::{BucketSetting, StoreError};
+use crate::store::{BucketSetting, Store, StoreError};
 
 /// The query parameter that selects the key routes: `GET`, `POST` and `DELETE /?kodiak-keys`.
 pub const ROUTE: &str = "kodiak-keys";
@@ -161,13 +161,20 @@ impl S3Front {
         if !self.iam.is_enabled() {
             return Ok(None);
         }
-        let Some(key) = self.stored_key(access_key).await? else { return Ok(None) };
-        if key.expiry.is_some_and(|expiry| self.has_passed(expiry)) {
+        let Some(key) = stored_key(&self.store, access_key).await? else { return Ok(None) };
+        if key.expiry.is_some_and(|expiry| has_passed(&self.store, expiry)) {
             let expires = key.record.terms.expires.as_deref().unwrap_or_default();
             let message = format!("The access key expired at {expires}. Create a new one.");
             return Err(S3Error::new(StatusCode::FORBIDDEN, "InvalidAccessKeyId", message));
         }
-        let principal = match self.authenticator.credential(&key.record.parent).await {
+        let Some(principal) = self.creator_of(&key.record).await? else { return Ok(None) };
+        let secret = self.keys_of(&key.record.key_version).await?.limited.secret_of(access_key);
+        Ok(Some((Credential { secret, principal }, key.scope.clone())))
+    }
+
+    /// `None` once the access key that created this one has ended.
+    async fn creator_of(&self, record: &KeyRecord) -> Result<Option<Principal>, S3Error> {
+        let principal = match self.authenticator.credential(&record.parent).await {
             Ok(parent) => parent.principal,
             Err(AuthError::Invalid) => return Ok(None),
             Err(AuthError::Unavailable(why)) => {
@@ -176,9 +183,7 @@ impl S3Front {
             }
         };
         // The configuration may have given the parent's access key to another user since.
-        let same_user = principal.user == key.record.user && principal.account == key.record.account;
-        let secret = self.keys_of(&key.record.key_version).await?.limited.secret_of(access_key);
-        Ok(same_user.then(|| (Credential { secret, principal }, key.scope.clone())))
+        Ok((principal.user == record.user && principal.account == record.account).then_some(principal))
     }
 
     /// The unexpired keys of all accounts whose secrets come from certain versions of the credential key.
@@ -188,18 +193,15 @@ impl S3Front {
     ) -> Result<Vec<OldKey>, StoreError> {
         let mut found = Vec::new();
         for access_key in self.store.container_names(ACCOUNT).await? {
-            let Some(key) = self.stored_key(&access_key).await? else { continue };
-            if is_wanted(&key.record.key_version) && !key.expiry.is_some_and(|expiry| self.has_passed(expiry))
+            let Some(key) = stored_key(&self.store, &access_key).await? else { continue };
+            if is_wanted(&key.record.key_version)
+                && !key.expiry.is_some_and(|expiry| has_passed(&self.store, expiry))
             {
                 let holder = format!("bucket {}", key.scope.bucket);
                 found.push(OldKey { access_key, account: key.record.account.clone(), holder });
             }
         }
         Ok(found)
-    }
-
-    fn has_passed(&self, time: OffsetDateTime) -> bool {
-        i128::from(time.unix_timestamp()) <= i128::from(self.store.now())
     }
 
     /// rclone creates the bucket before it uploads, and continues only if told that the bucket is already its own.
@@ -211,16 +213,40 @@ impl S3Front {
         }
         Ok(())
     }
+}
 
-    async fn stored_key(&self, access_key: &str) -> Result<Option<Arc<StoredKey>>, StoreError> {
-        if !is_limited(access_key) {
-            return Ok(None);
-        }
-        match self.store.container_record(ACCOUNT, access_key).await {
-            Ok(container) => self.store.setting(&container),
-            Err(StoreError::NoContainer) => Ok(None),
-            Err(error) => Err(error),
-        }
+/// Counts the unexpired limited keys that `user` has created with an access key other than the `current` ones.
+///
+/// # Errors
+/// If the store cannot be read.
+pub async fn limited_keys_of_other_access_keys(
+    store: &Store,
+    account: &str,
+    user: &str,
+    current: &[&str],
+) -> Result<usize, StoreError> {
+    let mut count = 0;
+    for access_key in routes::key_names(store, account).await? {
+        let Some(key) = stored_key(store, &access_key).await? else { continue };
+        let has_expired = key.expiry.is_some_and(|expiry| has_passed(store, expiry));
+        let is_affected = key.record.user == user && !current.contains(&key.record.parent.as_str());
+        count += usize::from(is_affected && !has_expired);
+    }
+    Ok(count)
+}
+
+fn has_passed(store: &Store, time: OffsetDateTime) -> bool {
+    i128::from(time.unix_timestamp()) <= i128::from(store.now())
+}
+
+async fn stored_key(store: &Store, access_key: &str) -> Result<Option<Arc<StoredKey>>, StoreError> {
+    if !is_limited(access_key) {
+        return Ok(None);
+    }
+    match store.container_record(ACCOUNT, access_key).await {
+        Ok(container) => store.setting(&container),
+        Err(StoreError::NoContainer) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

@@ -7,7 +7,10 @@ use serde::Serialize;
 use time::UtcOffset;
 use time::format_description::well_known::Rfc3339;
 
-use super::{ACCOUNT, KeyRecord, LimitedKey, RANDOM_BYTES, ROUTE, StoredKey, Terms, id_prefix, is_limited};
+use super::{
+    ACCOUNT, KeyRecord, LimitedKey, RANDOM_BYTES, ROUTE, StoredKey, Terms, has_passed, id_prefix, is_limited,
+    stored_key,
+};
 use crate::http::{RequestBody, decode_text, full};
 use crate::s3::S3Front;
 use crate::s3::call::{Call, MAX_KEY};
@@ -29,6 +32,9 @@ struct KeyView {
     key: LimitedKey,
     #[serde(skip_serializing_if = "Option::is_none")]
     expires: Option<String>,
+    /// The access key that created it no longer works.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ended: bool,
 }
 
 fn invalid(why: String) -> S3Error {
@@ -64,7 +70,7 @@ impl KeyRecord {
     fn describe(&self, access_key: String) -> KeyView {
         let (limits, user, created) = (self.terms.limits.clone(), self.user.clone(), self.created.clone());
         let key = LimitedKey { access_key, secret_key: None, limits, user, created };
-        KeyView { key, expires: self.terms.expires.clone() }
+        KeyView { key, expires: self.terms.expires.clone(), ended: false }
     }
 }
 
@@ -90,7 +96,7 @@ impl S3Front {
         self.store.require_upgraded("limited keys").await?;
         terms.expires = self.checked_expiry(&terms).await?;
         self.store.container_record(account, &terms.limits.bucket).await?;
-        if self.key_names(account).await?.len() >= MAX_KEYS {
+        if key_names(&self.store, account).await?.len() >= MAX_KEYS {
             return Err(S3Error::invalid_request(format!(
                 "The account has {MAX_KEYS} keys. Revoke one first."
             )));
@@ -130,7 +136,7 @@ impl S3Front {
         let Some(expiry) = terms.expiry().map_err(invalid)? else { return Ok(None) };
         let text = expiry.checked_to_offset(UtcOffset::UTC).and_then(|utc| utc.format(&Rfc3339).ok());
         let text = text.ok_or_else(|| invalid("the expiry is out of range".into()))?;
-        if self.has_passed(expiry) {
+        if has_passed(&self.store, expiry) {
             return Err(invalid(format!("the expiry {text} is in the past")));
         }
         if !self.store.members_are_upgraded().await {
@@ -153,15 +159,9 @@ impl S3Front {
         Ok(access_key.to_owned())
     }
 
-    async fn key_names(&self, account: &str) -> Result<Vec<String>, StoreError> {
-        // Concurrent creations can exceed the limit slightly.
-        let query = ListQuery { prefix: id_prefix(account), limit: 2 * MAX_KEYS, ..ListQuery::default() };
-        let page = self.store.list_containers(ACCOUNT, query).await?;
-        Ok(page.entries.iter().map(|entry| entry.name().to_owned()).collect())
-    }
-
     async fn list_keys(&self, account: &str) -> Answer {
-        let reads = stream::iter(self.key_names(account).await?).map(|name| self.describe_key(account, name));
+        let reads =
+            stream::iter(key_names(&self.store, account).await?).map(|name| self.describe_key(account, name));
         let keys: Vec<Option<KeyView>> = reads.buffered(CONCURRENT_READS).try_collect().await?;
         let mut keys: Vec<KeyView> = keys.into_iter().flatten().collect();
         keys.sort_by(|a, b| a.key.created.cmp(&b.key.created));
@@ -170,8 +170,11 @@ impl S3Front {
 
     /// `None` unless the key exists and belongs to `account`.
     async fn describe_key(&self, account: &str, access_key: String) -> Result<Option<KeyView>, StoreError> {
-        let key = self.stored_key(&access_key).await?.filter(|key| key.record.account == account);
-        Ok(key.map(|key| key.record.describe(access_key)))
+        let key = stored_key(&self.store, &access_key).await?.filter(|key| key.record.account == account);
+        let Some(key) = key else { return Ok(None) };
+        // The list must still work while identity is down.
+        let ended = matches!(self.creator_of(&key.record).await, Ok(None));
+        Ok(Some(KeyView { ended, ..key.record.describe(access_key) }))
     }
 
     async fn revoke_key(&self, account: &str, access_key: &str) -> Answer {
@@ -183,6 +186,13 @@ impl S3Front {
             revoked => revoked.map_err(S3Error::from).and_then(|()| gone()),
         }
     }
+}
+
+pub(super) async fn key_names(store: &Store, account: &str) -> Result<Vec<String>, StoreError> {
+    // Concurrent creations can exceed the limit slightly.
+    let query = ListQuery { prefix: id_prefix(account), limit: 2 * MAX_KEYS, ..ListQuery::default() };
+    let page = store.list_containers(ACCOUNT, query).await?;
+    Ok(page.entries.iter().map(|entry| entry.name().to_owned()).collect())
 }
 
 /// Also repeats a revocation that appears to be done, because a failed one may have reached only one replica.

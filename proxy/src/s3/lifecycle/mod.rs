@@ -161,6 +161,10 @@ impl S3Front {
 }
 
 impl Lifecycle {
+    pub(super) fn aborts_uploads(&self) -> bool {
+        self.rules.iter().any(|rule| rule.enabled && rule.abort_days.is_some())
+    }
+
     /// The minimum size of transitions, unless it is the default or has no effect.
     pub(super) fn unusual_minimum(&self) -> Option<&str> {
         let has_effect = self.rules.iter().any(Rule::has_transitions);

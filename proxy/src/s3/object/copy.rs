@@ -20,9 +20,7 @@ use crate::s3::storage_class;
 use crate::s3::tags;
 use crate::s3::website;
 use crate::s3::xml::Xml;
-use crate::store::{
-    ByteStream, EventAction, LARGE_ETAG_SUFFIX, NewObject, OpenObject, Stored, Upload, data_policy,
-};
+use crate::store::{ByteStream, EventAction, LARGE_ETAG_SUFFIX, NewObject, OpenObject, Upload};
 
 /// What is copied.
 pub(in crate::s3) struct Source {
@@ -98,12 +96,9 @@ impl S3Front {
             && call.header(website::REDIRECT_HEADER).is_none();
         let key = self.new_data_key(call, &bucket).await?;
         let reencrypts = || encryption::is_changed_by_copy(call, &bucket, source.record(), key.as_ref());
-        let changes_class = || {
-            let current = self.store.object_policy(&bucket, Stored::of_record(source.record()));
-            call.header(storage_class::HEADER).is_some() && current != class.unwrap_or(data_policy(&bucket))
-        };
         let is_unchanged = same && !replace && call.header("x-amz-checksum-algorithm").is_none();
-        if is_unchanged && !reencrypts() && !changes_class() {
+        // As on AWS, naming a class counts as a change even if the object has it.
+        if is_unchanged && !reencrypts() && call.header(storage_class::HEADER).is_none() {
             return Err(S3Error::invalid_request(
                 "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata.",
             ));

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::settings::{self, Survey};
 use super::source::Source;
-use super::{ROUTE, admin, respond};
+use super::{ROUTE, admin, existing, respond};
 use crate::access::{BUCKET_CREATOR, account_of};
 use crate::s3::S3Front;
 use crate::s3::call::{Call, valid_bucket_name};
@@ -33,6 +33,8 @@ pub(super) struct Request {
     #[serde(default)]
     skip_settings: Vec<String>,
     #[serde(default)]
+    replace_settings: Vec<String>,
+    #[serde(default)]
     rate: u64,
     #[serde(default)]
     ignore_checksum: bool,
@@ -53,7 +55,7 @@ pub(super) struct Destination {
     pub(super) account: String,
     pub(super) name: String,
     pub(super) policy: PolicyIndex,
-    existing: Option<Arc<Directory>>,
+    pub(super) existing: Option<Arc<Directory>>,
 }
 
 impl S3Front {
@@ -148,7 +150,12 @@ impl S3Front {
     /// The name registry does not choose the account: any user could claim the name, and would receive the data.
     async fn destination(&self, call: &Call, request: &Request) -> Result<Destination, S3Error> {
         let (named, name) = (request.account.as_deref(), request.bucket.clone());
-        settings::check_names(&request.skip_settings)?;
+        settings::check_names("skip", &request.skip_settings)?;
+        settings::check_names("replace", &request.replace_settings)?;
+        if let Some(name) = request.replace_settings.iter().find(|name| request.skip_settings.contains(name))
+        {
+            return Err(S3Error::invalid_argument(format!("Cannot both skip and replace {name}.")));
+        }
         let invalid =
             |bucket: &str| S3Error::invalid_argument(format!("{bucket:?} is not a valid bucket name."));
         for bucket in [&request.source, &name] {
@@ -202,10 +209,9 @@ impl S3Front {
                 Survey::default(),
                 Some("it is being imported from another source. Finish that import first"),
             ),
-            None => (
-                self.survey_settings(source, to, &request.skip_settings).await?,
-                self.obstacle(source, to, request).await?,
-            ),
+            None => {
+                (self.new_settings(source, to, request).await?, self.obstacle(source, to, request).await?)
+            }
         };
         let differs = to.existing.as_ref().is_some_and(|bucket| !crate::store::has_policy(bucket, to.policy));
         let obstacle =
@@ -214,6 +220,23 @@ impl S3Front {
         survey.warnings.extend(source.losses().await?);
         if source.is_kodiak {
             survey.warnings.push("The bucket's quota and Swift metadata are not imported.".into());
+        }
+        Ok(survey)
+    }
+
+    /// The settings that a new import writes.
+    async fn new_settings(
+        &self,
+        source: &Source,
+        to: &Destination,
+        request: &Request,
+    ) -> Result<Survey, S3Error> {
+        let mut survey = self.survey_settings(source, to, &request.skip_settings).await?;
+        if let Some(bucket) = &to.existing {
+            existing::keep_own(&mut survey, bucket, &request.replace_settings)?;
+        }
+        if source.is_minio().await? {
+            Box::pin(self.survey_minio_defaults(source, to, &request.skip_settings, &mut survey)).await?;
         }
         Ok(survey)
     }
@@ -250,7 +273,7 @@ impl S3Front {
         } else if !self.store.is_empty_bucket(bucket).await? {
             Some("it is not empty. Choose a new or empty bucket")
         } else if Location::of(bucket).is_some()
-            || source.versioning == Versioning::Never && Versioning::of(bucket) != Versioning::Never
+            || ![Versioning::Never, source.versioning].contains(&Versioning::of(bucket))
         {
             Some("its versioning differs from the source's. Choose a new bucket")
         } else {

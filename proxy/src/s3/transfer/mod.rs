@@ -2,8 +2,10 @@
 
 mod admin;
 pub(super) mod document;
+mod existing;
 mod import;
 mod loopback;
+mod minio_defaults;
 mod missing;
 mod replication;
 mod settings;

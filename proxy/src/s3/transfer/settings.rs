@@ -31,8 +31,8 @@ const OPTIONAL: [(&str, &str, Operation); 9] = [
 
 pub(super) struct Setting {
     pub(super) name: &'static str,
-    operation: Operation,
-    document: String,
+    pub(super) operation: Operation,
+    pub(super) document: String,
 }
 
 /// What an import would bring, what it would lose, and what prevents it.
@@ -43,19 +43,19 @@ pub(super) struct Survey {
     pub(super) errors: Vec<String>,
 }
 
-pub(super) fn check_names(skipped: &[String]) -> Result<(), S3Error> {
+pub(super) fn check_names(verb: &str, chosen: &[String]) -> Result<(), S3Error> {
     let names = OPTIONAL.map(|(name, ..)| name);
-    match skipped.iter().find(|name| !names.contains(&name.as_str())) {
+    match chosen.iter().find(|name| !names.contains(&name.as_str())) {
         Some(name) => Err(S3Error::invalid_argument(format!(
-            "Cannot skip {name:?}. Choose from: {}.",
+            "Cannot {verb} {name:?}. Choose from: {}.",
             names.join(", ")
         ))),
         None => Ok(()),
     }
 }
 
-fn refusal(name: &str, error: &S3Error) -> String {
-    let reason = error.message().trim_end_matches('.');
+pub(super) fn refusal(name: &str, reason: &str) -> String {
+    let reason = reason.trim_end_matches('.');
     format!("The setting {name} cannot be imported: {reason}. Fix that, or add --skip-setting {name}.")
 }
 
@@ -104,7 +104,7 @@ impl S3Front {
             match read.await {
                 Ok(setting) => survey.settings.extend(setting),
                 Err(error) if error.status == 503 => return Err(error),
-                Err(error) => survey.errors.push(refusal(name, &error)),
+                Err(error) => survey.errors.push(refusal(name, error.message())),
             }
         }
         survey.warnings.sort();
@@ -141,7 +141,7 @@ impl S3Front {
         if claims_name { self.check_name_is_free(to).await } else { Ok(()) }
     }
 
-    async fn check_name_is_free(&self, to: &Destination) -> Result<(), S3Error> {
+    pub(super) async fn check_name_is_free(&self, to: &Destination) -> Result<(), S3Error> {
         match self.store.named_bucket(&to.name).await?.as_deref().map(account_of) {
             Some(holder) if holder != to.account => Err(S3Error::invalid_request(format!(
                 "The account {holder} has claimed the bucket name {}.",
@@ -169,7 +169,9 @@ impl S3Front {
         mut settings: Vec<Setting>,
     ) -> Result<(), S3Error> {
         // The block of an interrupted start would refuse a public policy. The bucket is still empty.
-        if let Some(&Setting { name, operation: Operation::PutPublicAccessBlock, .. }) = settings.last() {
+        if let Some(&Setting { name, .. }) =
+            settings.iter().find(|it| it.operation == Operation::PutPublicAccessBlock)
+        {
             settings.insert(
                 0,
                 Setting { name, operation: Operation::DeletePublicAccessBlock, document: String::new() },
@@ -187,7 +189,7 @@ impl S3Front {
             call.record = self.store.find_bucket(&to.account, &to.name).await?;
             match Box::pin(self.dispatch(operation, &call, &mut RequestBody::full(document))).await {
                 Err(error) if error.status.is_client_error() => {
-                    return Err(S3Error::new(error.status, error.code, refusal(name, &error)));
+                    return Err(S3Error::new(error.status, error.code, refusal(name, error.message())));
                 }
                 applied => drop(applied?),
             }

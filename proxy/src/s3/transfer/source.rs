@@ -101,6 +101,11 @@ fn document(subresource: &str, response: &Response<Bytes>) -> Result<Option<Stri
     }
 }
 
+/// MinIO has no ACLs, and shows an owner without an ID.
+fn is_acl_of_minio(acl: &str) -> bool {
+    acl.contains("<ID></ID>")
+}
+
 pub(super) struct Source {
     pub(super) client: Client,
     pub(super) bucket: String,
@@ -145,11 +150,14 @@ impl Source {
         }
     }
 
+    pub(super) async fn is_minio(&self) -> Result<bool> {
+        Ok(is_acl_of_minio(&self.peek("acl").await?))
+    }
+
     /// What the import leaves behind, apart from single objects.
     pub(super) async fn losses(&self) -> Result<Vec<String>> {
         let (acl, options) = (self.peek("acl").await?, &self.options);
-        // MinIO has no ACLs, and shows an owner without an ID.
-        let is_minio = acl.contains("<ID></ID>");
+        let is_minio = is_acl_of_minio(&acl);
         let mut losses = vec![
             (
                 self.versioning != Versioning::Never && !self.is_kodiak,

@@ -126,6 +126,9 @@ pub fn run(arguments: Start) -> Result<()> {
     let bootstrap = Bootstrap::from_environment()?;
 
     let folder = arguments.data.clone().unwrap_or_else(data::default_folder);
+    if !folder.join(data::CONFIG).exists() {
+        variables::check_spelling(&folder)?;
+    }
     data::make_folder(&folder)?;
     let discovery = Arc::new(Discovery {
         node: node.clone(),
