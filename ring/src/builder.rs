@@ -2,7 +2,7 @@
 
 use crate::class::Classes;
 use crate::rebalance;
-use crate::ring::{Assignment, Device, Ring};
+use crate::ring::{Assignment, Device, NO_DEVICE, Ring};
 use crate::{PolicyIndex, RingError};
 
 /// 2^24 partitions: 256 for each of the most devices, and 100 MB of memory at three replicas.
@@ -134,6 +134,26 @@ impl RingBuilder {
         }
         self.replicas = replicas;
         self.epoch += 1;
+        Ok(())
+    }
+
+    /// Keeps the first `replicas` devices of each partition, in their order. A raise adds its replicas at the end, so
+    /// this reverses one without a rebalance.
+    ///
+    /// # Errors
+    /// When the ring was never rebalanced, or `replicas` is 0.
+    pub fn truncate_replicas(&mut self, replicas: usize) -> Result<(), RingError> {
+        let old = self.assignment.as_ref().ok_or(RingError::NotBalanced)?;
+        let stride = replicas.min(old.stride);
+        let cut = |row: &[u16]| {
+            let mut kept: Vec<u16> = row.iter().copied().filter(|slot| *slot != NO_DEVICE).collect();
+            kept.resize(stride, NO_DEVICE);
+            kept
+        };
+        let slots = old.slots.chunks(old.stride).flat_map(cut).collect();
+
+        self.set_replicas(self.replicas.min(stride as f64))?;
+        self.assignment = Some(Assignment { stride, slots });
         Ok(())
     }
 

@@ -1,6 +1,5 @@
 //! Record rings: rings that place the object records of a storage policy apart from its blocks.
 
-use crate::ring::{Assignment, NO_DEVICE};
 use crate::{PolicyIndex, RingBuilder, RingError};
 
 impl RingBuilder {
@@ -15,18 +14,8 @@ impl RingBuilder {
     /// # Errors
     /// When this ring was never rebalanced, or `replicas` is 0.
     pub fn record_ring(&self, policy: PolicyIndex, replicas: usize) -> Result<RingBuilder, RingError> {
-        let old = self.assignment.as_ref().ok_or(RingError::NotBalanced)?;
-        let stride = replicas.min(old.stride);
         let mut ring = self.clone();
-        ring.set_replicas(self.replicas.min(stride as f64))?;
-
-        let cut = |row: &[u16]| {
-            let mut kept: Vec<u16> = row.iter().copied().filter(|slot| *slot != NO_DEVICE).collect();
-            kept.resize(stride, NO_DEVICE);
-            kept
-        };
-        let slots = old.slots.chunks(old.stride).flat_map(cut).collect();
-        ring.assignment = Some(Assignment { stride, slots });
+        ring.truncate_replicas(replicas)?;
         ring.records_of = Some(policy);
         Ok(ring)
     }
