@@ -452,8 +452,20 @@ impl Node {
     /// A device is now a replica of these partitions, and of no others: see [`Assignment`]. To be called
     /// before any reader knows the rings. Does nothing for a device that is out. Blocks.
     pub fn adopt(&self, device: DeviceIndex, assignments: &[Assignment]) -> Result<(), NodeError> {
+        self.adopt_with_cuts(device, assignments, &[])
+    }
+
+    /// Like [`Node::adopt`]. Each of `cuts` is a tree and the epoch of the cluster map that lowered its replica count.
+    /// The first time that a device is told of a cut, all its partitions of that tree become incomplete.
+    pub fn adopt_with_cuts(
+        &self,
+        device: DeviceIndex,
+        assignments: &[Assignment],
+        cuts: &[(Tree, u64)],
+    ) -> Result<(), NodeError> {
         let slot = self.devices.slot(device)?;
         while let Some(lasting) = slot.lasting() {
+            lasting.held.expect_cuts(cuts);
             let (owned, failures) = (assignments.to_vec(), slot.health.failures());
             let adopted = slot.health.detached(move || Ok(lasting.adopt(&owned)));
             let mut deferred = slot.deferred.lock();

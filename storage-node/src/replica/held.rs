@@ -12,6 +12,7 @@ use kodiak_storage_api::{
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
+use super::cuts::Cuts;
 use crate::engine::disk::Disk;
 use crate::engine::fault::{self, StateFile};
 use crate::engine::folder::REPLICATED;
@@ -31,6 +32,7 @@ pub struct Held {
     /// The assignments in force, once there are any. Locked during a change, so that readers of `share` never
     /// wait for the disk.
     adopted: Mutex<Option<Vec<Assignment>>>,
+    cuts: Cuts,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -66,6 +68,7 @@ impl Held {
             },
         );
         Ok(Held {
+            cuts: Cuts::open(disk.as_ref(), folder)?,
             disk,
             file,
             share: RwLock::new(share),
@@ -127,12 +130,26 @@ impl Held {
         })
     }
 
+    /// Makes the next [`Held::adopt`] mark the trees of all new `cuts` incomplete. It never waits for the disk.
+    pub(crate) fn expect_cuts(&self, cuts: &[(Tree, u64)]) {
+        self.cuts.expect(cuts);
+    }
+
     /// See [`Share::adopt`]. On stable storage when this returns.
     pub fn adopt(&self, assignments: &[Assignment]) -> io::Result<()> {
         let mut adopted = self.adopted.lock();
         self.mark_replicated(assignments)?;
-        let next = self.share.read().adopt(assignments);
+
+        // A partition that the device loses and regains is incomplete.
+        let cuts = self.cuts.pending();
+        let mut kept = assignments.to_vec();
+        for assignment in kept.iter_mut().filter(|it| cuts.iter().any(|(tree, _)| *tree == it.tree)) {
+            assignment.partitions.clear();
+        }
+        let next = self.share.read().adopt(&kept).adopt(assignments);
         self.replace(next)?;
+        self.cuts.mark_applied(self.disk.as_ref(), &cuts);
+
         *adopted = Some(assignments.to_vec());
         *self.alone.write() = assignments.iter().filter(|it| it.alone).map(|it| it.tree).collect();
         Ok(())

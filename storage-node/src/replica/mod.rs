@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod courtesy;
+mod cuts;
 pub(crate) mod digests;
 pub(crate) mod forget;
 pub(crate) mod held;

@@ -78,6 +78,12 @@ impl Cluster {
         self.map = map(&self.builder.ring().unwrap(), &self.nodes, self.protection);
     }
 
+    /// Drops the last replicas of each partition, without a rebalance.
+    pub fn truncate(&mut self, replicas: usize) {
+        self.builder.truncate_replicas(replicas).unwrap();
+        self.map = map(&self.builder.ring().unwrap(), &self.nodes, self.protection);
+    }
+
     /// A map that reaches one node through `link`.
     pub fn map_with(&self, node: usize, link: Arc<dyn StorageNode>) -> Arc<Map> {
         let mut by_name: Nodes = (0..self.nodes.len()).map(|it| (name(it), self.replica(it).node)).collect();

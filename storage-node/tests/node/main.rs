@@ -6,6 +6,7 @@ mod bad_sectors;
 mod caching;
 mod checksums;
 mod cluster;
+mod cuts;
 mod degraded;
 mod digests;
 mod faulty;
