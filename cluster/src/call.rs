@@ -36,6 +36,7 @@ mod classes;
 mod query;
 mod records;
 mod replicas;
+mod undo;
 
 /// The method that all messages are calls of.
 pub const PATH: &str = "/kodiak.Cluster/Call";
@@ -316,6 +317,11 @@ pub async fn answer(
     if request.uri().path() == records::PATH {
         let caller = membership.identify(certificate.map(|der| der.as_ref()));
         let served = timeout(MAJORITY + ANSWER, records::serve(membership.clone(), caller, request)).await;
+        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
+    }
+    if request.uri().path() == undo::PATH {
+        let caller = membership.identify(certificate.map(|der| der.as_ref()));
+        let served = timeout(MAJORITY + ANSWER, undo::serve(membership.clone(), caller, request)).await;
         return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
     }
     if request.uri().path() == query::PATH {

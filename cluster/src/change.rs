@@ -17,6 +17,7 @@ mod records;
 mod replicas;
 mod rings;
 mod standings;
+mod undo;
 
 pub use classes::ClassChange;
 pub(crate) use classes::join_class;

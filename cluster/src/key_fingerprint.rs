@@ -14,7 +14,7 @@ pub(crate) fn fingerprint(key: &PlacementKey) -> KeyDigest {
 }
 
 impl Removed {
-    pub(crate) fn is_key_fingerprint(&self) -> bool {
+    fn is_key_fingerprint(&self) -> bool {
         self.name == ENTRY
     }
 }

@@ -43,8 +43,9 @@ pub struct ClusterMap {
     pub next_clock: u32,
     /// By name.
     pub members: Vec<Member>,
-    /// Members that were removed, the newest last, so that they can be told. One entry can be the
-    /// [placement key's fingerprint](ClusterMap::is_placement_key) instead.
+    /// Members that were removed, the newest last, so that they can be told. Other entries hold the
+    /// [placement key's fingerprint](ClusterMap::is_placement_key), the [last step](ClusterMap::has_raise_step) of a
+    /// raise, and the [cuts](ClusterMap::cuts).
     pub removed: Vec<Removed>,
     /// Ring of the accounts.
     pub accounts: RingFile,

@@ -27,6 +27,7 @@ mod classes;
 mod propose;
 mod records;
 mod settle;
+mod undo;
 
 /// For how long a process that has said hello counts as alive.
 const LEASE: Duration = Duration::from_secs(15);
@@ -536,6 +537,7 @@ impl Membership {
         tokio::select! {
             refusal = self.keep_known(present) => refusal,
             refusal = self.keep_settled() => refusal,
+            never = Box::pin(self.forget_finished_steps()) => never,
         }
     }
 

@@ -138,6 +138,11 @@ impl Operator {
         })
     }
 
+    /// Has the first voter that responds take back the unfinished step of a raise, starting with this node.
+    pub fn undo_raise(&mut self) -> Result<()> {
+        self.ask_voters("the request", async |peers, peer| peers.undo_raise(peer).await)
+    }
+
     fn ask_voters(
         &mut self,
         subject: &str,

@@ -74,6 +74,12 @@ impl Report {
         self.outage_groups.get(device).or(self.disks.get(device)).copied()
     }
 
+    /// What to do about each device that has filled up during its backfill.
+    pub fn stalled_backfills(&self) -> impl Iterator<Item = &str> {
+        let stalled = self.findings.iter().filter(|finding| finding.is(Code::BACKFILL_STALLED));
+        stalled.map(|finding| finding.message.as_str())
+    }
+
     /// Why a failed device has failed.
     pub fn failure(&self, device: &str) -> &str {
         self.failures.get(device).map_or("see the node's log", String::as_str)
@@ -130,7 +136,9 @@ impl Sources {
                     && it.f_bavail.saturating_mul(it.f_frsize) < MIN_STATE_SPACE
             })
             .then(|| "the file system of its data directory is full. Free space there".to_owned());
-        let stalled = self.node.stalled_devices().into_iter().map(|name| inventory.stalled_error(&name));
+        let map = self.membership.as_ref().map(|membership| membership.map());
+        let stalled = self.node.stalled_devices().into_iter();
+        let stalled = stalled.map(|name| inventory.stalled_error_under(&name, map.as_deref()));
         let compactions = self.node.compaction_failures().into_iter().map(compaction_problem);
         let indexes = self.node.index_problems().into_iter().map(|problem| {
             format!("{problem}, so the indexes are on their devices. Restore the path and restart the node")

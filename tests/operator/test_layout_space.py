@@ -210,6 +210,57 @@ def test_a_change_of_classes_that_fills_a_device_is_taken_back(new_node, disk):
 
 
 @pytest.mark.long
+def test_a_cluster_takes_back_a_raise_that_fills_its_small_disks(new_node, disk):
+    cluster = Cluster(new_node)
+    for number in range(3):
+        cluster.add("--device", disk(f"large{number}", 400), disk(f"small{number}", 64)).up()
+    cluster.wait_until_settled()
+    first, second, third = cluster
+    objects = store(first, 90)
+    assert "no unfinished" in refusal(first, "cluster", "undo")
+
+    first.cli(*WIDE, "--force")
+    wait_until("status names the command", lambda: "kodiak cluster undo" in advice(first))
+    assert "kodiak cluster undo" in first.cli("cluster", "watch", "--timeout", 0, check=False).stderr
+
+    # A full device refuses these writes, so they are on only some of the remaining replicas.
+    swift = first.swift()
+    for number in range(30):
+        path, content = f"/kept/new{number}", random.Random(number).randbytes(100_000)
+        if swift.send("PUT", path, data=content).ok:
+            objects[path] = content
+        else:
+            wait_until("the refused write is deleted", lambda p=path: swift.send("DELETE", p).status_code in (204, 404))
+    assert len(objects) > 90, "no write was acknowledged"
+    deleted = [f"/kept/{number}" for number in range(5)]
+    for path in deleted:
+        swift("DELETE", path)
+        del objects[path]
+
+    third.kill()
+    assert "node n3 is down" in refusal(first, "cluster", "undo")
+    third.up()
+    wait_until("the step is taken back", lambda: second.cli("cluster", "undo", check=False).returncode == 0)
+    third.kill()
+    third.up()
+
+    def read_all():
+        responses = {path: swift.send("GET", path) for path in [*objects, *deleted]}
+        served = {path: it for path, it in responses.items() if it.status_code != 503}
+        assert {path: it.content for path, it in served.items() if it.status_code != 404} == {
+            path: objects[path] for path in served if path in objects
+        }
+        return len(served) == len(responses)
+
+    wait_until("every object is served", read_all)
+    wait_for_space(first)
+    assert "no unfinished" in refusal(first, "cluster", "undo")
+    assert "Policy-0 (3 replicas)" in first.cli("status", "--max-used", 100, check=False).stdout
+    assert_stored(third, objects | store(second, 10, size=300_000, container="later"))
+    first.cli("check", "--deep")
+
+
+@pytest.mark.long
 def test_a_finished_raise_is_not_taken_back(new_node):
     node = new_node().up("--services", "none", "--devices", 3, "--replicas", 1)
     store(node, 3)

@@ -11,7 +11,7 @@ use super::{ChangeError, Moment, NewPolicy, Standings};
 use crate::{ClusterMap, Member, RingFile};
 
 /// The position of the first policy's ring in [`ClusterMap::rings`].
-const FIRST_POLICY: usize = 2;
+pub(super) const FIRST_POLICY: usize = 2;
 
 /// New classes for devices and rings. `None` removes a class, and whatever is not named keeps its own.
 ///
@@ -135,7 +135,7 @@ impl NewPolicy {
 }
 
 /// In the order of [`ClusterMap::rings`].
-fn files(map: &mut ClusterMap) -> impl Iterator<Item = &mut RingFile> {
+pub(super) fn files(map: &mut ClusterMap) -> impl Iterator<Item = &mut RingFile> {
     let policies = map.policies.iter_mut().map(|policy| &mut policy.ring);
     [&mut map.accounts, &mut map.containers].into_iter().chain(policies)
 }

@@ -371,5 +371,6 @@ fn forget(map: &mut ClusterMap, name: &str) -> Result<(), ChangeError> {
 fn revoke(map: &mut ClusterMap, name: &str, key: KeyDigest) {
     map.removed.push(Removed { name: name.to_owned(), key, epoch: map.epoch.next() });
     let surplus = map.removed.len().saturating_sub(REMEMBERED);
-    map.removed.extract_if(..surplus, |entry| !entry.is_key_fingerprint()).for_each(drop);
+    // Entries without a node's name are other state of the map, and stay.
+    map.removed.extract_if(..surplus, |entry| check_name(&entry.name).is_ok()).for_each(drop);
 }

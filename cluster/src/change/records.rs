@@ -141,7 +141,7 @@ impl ClusterMap {
         self.policies.iter().position(is_named).ok_or_else(|| ChangeError::NoPolicy { name: name.to_owned() })
     }
 
-    fn record_ring(&self, policy: usize) -> Option<usize> {
+    pub(super) fn record_ring(&self, policy: usize) -> Option<usize> {
         self.policies.iter().position(|entry| entry.records_of() == Some(policy))
     }
 }

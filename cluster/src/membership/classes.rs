@@ -54,7 +54,10 @@ impl Membership {
             }
             let standings = self.standings(&base, None).await;
             let change = change.clone();
-            let next = tokio::task::spawn_blocking(move || change.apply(&base, seconds(), &standings));
+            let next = tokio::task::spawn_blocking(move || {
+                let next = change.apply(&base, seconds(), &standings);
+                next.map(|next| next.map(|next| base.successor_with_step(next, &standings)))
+            });
             Ok(next.await.map_err(|error| Refusal::Failed(error.to_string()))??)
         })
         .await

@@ -117,7 +117,13 @@ impl Membership {
         };
         let (map, wanted, doubts) = (base.clone(), change.clone(), standings.clone());
         // Seconds for the largest rings.
-        let next = tokio::task::spawn_blocking(move || apply_around(&map, &wanted, seconds(), &doubts));
+        let next = tokio::task::spawn_blocking(move || {
+            let next = apply_around(&map, &wanted, seconds(), &doubts);
+            // The standings of any other change are not known.
+            let with_step =
+                |next| if wanted.moves(&map) { map.successor_with_step(next, &doubts) } else { next };
+            next.map(|next| next.map(with_step))
+        });
         let next = next.await.map_err(|error| Refusal::Failed(error.to_string()))??;
         let comes_to_nothing = match (&next, change) {
             (None, Change::Rebalance) => true,

@@ -89,7 +89,7 @@ impl Membership {
     }
 
     /// Whether this is the first member with a vote that is up: one is enough.
-    fn leads(&self, map: &ClusterMap) -> bool {
+    pub(super) fn leads(&self, map: &ClusterMap) -> bool {
         let presences = self.presences.lock();
         let is_up = |name: &str| {
             name == self.name

@@ -1,6 +1,7 @@
 //! What the rings give to this machine's devices.
 
 use anyhow::{Result, ensure};
+use kodiak_cluster::ClusterMap;
 use kodiak_proxy::store::Placement;
 use kodiak_storage_api::{DeviceIndex, Tree};
 use kodiak_storage_node::Node;
@@ -16,6 +17,21 @@ pub fn adopt_with(
     node: &Node,
     name: &str,
     placement: &Placement,
+    needs_backfill: impl Fn(DeviceIndex, Tree) -> bool,
+) -> Result<()> {
+    assign(node, name, placement, &[], needs_backfill)
+}
+
+/// Like [`adopt`], for a cluster member. `placement` is that of `map`.
+pub(crate) fn adopt_map(node: &Node, name: &str, placement: &Placement, map: &ClusterMap) -> Result<()> {
+    assign(node, name, placement, &map.cuts(), |_, tree| node.was_assigned(tree))
+}
+
+fn assign(
+    node: &Node,
+    name: &str,
+    placement: &Placement,
+    cuts: &[(Tree, u64)],
     needs_backfill: impl Fn(DeviceIndex, Tree) -> bool,
 ) -> Result<()> {
     let devices = node.local_devices();
@@ -34,5 +50,7 @@ pub fn adopt_with(
             (own.index, placement.assignments(name, &own.name, |tree| needs_backfill(own.index, tree)))
         })
         .collect();
-    assigned.iter().try_for_each(|(index, assignments)| Ok(node.adopt(*index, assignments)?))
+    assigned
+        .iter()
+        .try_for_each(|(index, assignments)| Ok(node.adopt_with_cuts(*index, assignments, cuts)?))
 }

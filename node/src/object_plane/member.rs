@@ -324,7 +324,7 @@ impl Enlisted {
         let part = &self.part;
         let map = part.membership.map();
         let placement = map.placement(part.key.key.clone())?;
-        let adopt = async || assignments::adopt(&part.node, part.membership.name(), &placement);
+        let adopt = async || assignments::adopt_map(&part.node, part.membership.name(), &placement, &map);
         part.remotes.gate().adopt(map.epoch.0, adopt).await?;
         part.placed.store(map.epoch.0, Ordering::Release);
         Ok((placement, part.remotes.nodes(map.epoch.0, &map.members)))
@@ -480,7 +480,7 @@ impl Serving {
         let placement = map.placement(self.part.key.key.clone())?;
         let nodes = self.part.remotes.nodes(epoch, &map.members);
         let adopt = async || {
-            assignments::adopt(&self.part.node, self.part.membership.name(), &placement)?;
+            assignments::adopt_map(&self.part.node, self.part.membership.name(), &placement, map)?;
             Ok::<(), anyhow::Error>(self.store.set_placement(placement.clone(), &nodes)?)
         };
         gate.adopt(epoch, adopt).await?;

@@ -1,6 +1,6 @@
 //! `kodiak cluster undo`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -8,6 +8,7 @@ use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::local;
 use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
 
 use super::protect;
@@ -15,8 +16,9 @@ use crate::commands::device::change_running;
 use crate::commands::node::watch_hint;
 
 pub const EXAMPLES: &str = "Example: kodiak cluster undo --data /srv/kodiak
-Use this on a standalone node when `policy add`, `set-replicas` or `device remove` has filled a device.
-Steps that have finished stay. Objects whose replicas differ can return 503 until repair has compared them.";
+Use this when `policy add`, `set-replicas` or `bucket move` has filled a device with more replicas. On a standalone
+node it also takes back `device remove`. Steps that have finished stay, and every node and device must be working.
+Requests can return 503 until repair has compared the remaining replicas. In a cluster, that can affect all requests.";
 
 /// See [`super::ClusterCommand::Undo`].
 #[derive(Args, Debug)]
@@ -29,15 +31,32 @@ pub struct Undo {
 pub fn run(arguments: Undo) -> Result<()> {
     let folder = arguments.data.unwrap_or_else(data::default_folder);
     let settings = Settings::load(&folder.join(data::CONFIG))?;
-    ensure!(
-        settings.cluster.folder.is_none(),
-        "only a standalone node can take back a step, and this is a cluster. Move data off a full device with \
-         `kodiak device set-weight`, or add one with `kodiak device add`"
-    );
+    if settings.cluster.folder.is_some() {
+        return undo_in_cluster(&folder);
+    }
     ensure!(change_running(&folder, &settings, DeviceChange::Undo)?, local::NOT_RUNNING);
 
     say!("Took back the unfinished step. Its copies are being deleted.");
     protect::report(&folder)?;
     say!("{}", watch_hint(&folder));
     Ok(())
+}
+
+fn undo_in_cluster(folder: &Path) -> Result<()> {
+    let mut operator = Operator::open(folder)?;
+    operator.refresh()?;
+    let before = operator.map().clone();
+    operator.undo_raise()?;
+    let after = operator.map();
+
+    say!("Took back the unfinished step. Its copies are being deleted.");
+    for ((name, _, old), (_, _, new)) in before.rings().zip(after.rings()) {
+        if new < old {
+            say!("  {name} ring: {old} -> {new} replicas");
+        }
+    }
+    if after.cuts() != before.cuts() {
+        say!("Requests can return 503 until repair has compared the remaining replicas. Keep every node up.");
+    }
+    protect::report(folder)
 }

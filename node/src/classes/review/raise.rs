@@ -152,6 +152,7 @@ impl Review {
                 .extend(report.failures.keys().map(|it| format!("device {it} of node {name} has failed")));
             obstacles
                 .extend(report.full_devices.iter().map(|it| format!("device {it} of node {name} is full")));
+            obstacles.extend(report.stalled_backfills().map(|problem| format!("node {name}: {problem}")));
         }
         obstacles
     }

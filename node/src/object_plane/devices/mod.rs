@@ -18,7 +18,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail, ensure};
 use kodiak_cluster::change::{ClassChange, RecordCount, ReplicaCount};
 use kodiak_cluster::disk::Slot;
-use kodiak_cluster::{MemberDevice, NewPolicy};
+use kodiak_cluster::{ClusterMap, MemberDevice, NewPolicy};
 use kodiak_proxy::store::{Placement, Store};
 use kodiak_storage_api::StorageNode;
 use kodiak_storage_api::remote::Gate;
@@ -104,8 +104,13 @@ impl Inventory {
 
     /// What to do about a device that has filled up during its backfill.
     pub(crate) fn stalled_error(&self, name: &str) -> String {
-        let undo =
-            if self.can_undo { ". To take the change back instead, run `kodiak cluster undo`" } else { "" };
+        self.stalled_error_under(name, None)
+    }
+
+    /// Like [`Inventory::stalled_error`]. On a cluster member, `map` says whether the change can be taken back.
+    pub(crate) fn stalled_error_under(&self, name: &str, map: Option<&ClusterMap>) -> String {
+        let can_undo = map.map_or(self.can_undo, ClusterMap::has_raise_step);
+        let undo = if can_undo { ". To take the change back instead, run `kodiak cluster undo`" } else { "" };
         format!(
             "device {name} is too full for its share of the data. Delete objects, add a disk with `kodiak device add`, \
              or move to a larger one with `kodiak device replace {name} PATH`{undo}"

@@ -40,12 +40,13 @@ impl Departure<'_> {
         local: &mut Option<Arc<Node>>,
     ) -> Result<()> {
         let (name, runtime) = (&settings.cluster.node, operator::runtime()?);
+        let mut cluster_map = None;
         let (placement, mut nodes) = if let Some(home) = &settings.cluster.folder {
             let mut operator = Operator::at(home, &settings.cluster, None)?;
             let stored = operator.map().epoch;
             // If no member responds, the stored map is the newest one known.
             let _ = operator.refresh();
-            let map = operator.map();
+            let map = cluster_map.insert(operator.map().clone());
             if map.epoch == stored && local::ask::<Status>(settings, &Request::Status)?.is_none() {
                 // The other members may suffice without this one.
                 *local = self.open_local(settings, clock).ok();
@@ -58,7 +59,10 @@ impl Departure<'_> {
         };
         if let Some(node) = local {
             if node.is_assigned() {
-                assignments::adopt(node, name, &placement)?;
+                match &cluster_map {
+                    Some(map) => assignments::adopt_map(node, name, &placement, map)?,
+                    None => assignments::adopt(node, name, &placement)?,
+                }
             }
             nodes.insert(name.clone(), node.clone());
         }

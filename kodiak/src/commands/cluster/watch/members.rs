@@ -49,7 +49,12 @@ pub fn observe(operator: &mut Operator, settings: &Settings) -> Result<Observati
                 .push(format!("device {name} of {0} is not in the rings yet: restart {0}", own.name));
         }
     }
-    seen.add_reports(&operator.reports());
+    let reports = operator.reports();
+    for (member, report) in map.members.iter().zip(&reports) {
+        seen.waiting_for
+            .extend(report.stalled_backfills().map(|problem| format!("{}: {problem}", member.name)));
+    }
+    seen.add_reports(&reports);
     Ok(seen)
 }
 
