@@ -6,7 +6,7 @@ import shlex
 import shutil
 
 import pytest
-from framework import Cluster, wait_until
+from framework import FREE_PORT, Cluster, wait_until
 from stores import advice, assert_stored, refusal
 
 MIB = 1 << 20
@@ -105,6 +105,25 @@ def test_a_cluster_checks_the_devices_of_every_node(new_node, disk):
     first.cli("node", "drain", "n4")
     cluster.wait_until_settled()
     assert_stored(first, objects)
+
+
+@pytest.mark.long
+def test_a_new_device_that_is_too_small_for_its_share_gets_a_warning(new_node, disk):
+    node = standalone(new_node("alone"), disk, [100], replicas=1)
+    store(node, 70)
+    # The reserve takes most of this disk, but its weight is its whole size.
+    assert "too small" in node.cli("device", "add", "tiny", disk("tiny", 17)).stderr
+
+    cluster = Cluster(new_node)
+    first = cluster.add("--device", disk("first", 300)).up()
+    store(first, 60)
+    assert "too small" not in first.cli("device", "add", "spare", disk("spare", 100)).stderr
+    cluster.wait_until_settled()
+
+    # With three replicas, the third device gets a copy of everything.
+    options = ("--node", "n2", "--device", disk("small", 48), "--listen", FREE_PORT, "--cluster-listen", FREE_PORT)
+    joined = new_node("n2").cli("cluster", "join", *options, KODIAK_TOKEN=first.join_token())
+    assert "device d1 is too small" in joined.stderr
 
 
 def take_back(node, *command):

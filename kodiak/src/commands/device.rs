@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use kodiak_cluster::disk::Slot;
 use kodiak_cluster::message::NodeStatus;
 use kodiak_cluster::{Change, ChangeError, ClusterMap, Home, Member, Refusal};
+use kodiak_node::classes::review::new_devices;
 use kodiak_node::classes::{self, proposed};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
@@ -234,6 +235,7 @@ fn add(arguments: Add) -> Result<()> {
     }
     if let Ok(Some(status)) = local::ask::<local::Status>(&settings, &Request::Status) {
         warn_if_taken(&slot, &status);
+        new_devices::warn_if_too_small(&folder, std::slice::from_ref(&slot));
     }
     // The first device turns on the storage role, which takes a restart.
     if !settings.storage.devices.is_empty() && change_running(&folder, &settings, DeviceChange::Add(device))?

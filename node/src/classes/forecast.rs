@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use kodiak_cluster::change::{self, ClassChange, Standings};
+use kodiak_cluster::disk::Slot;
 use kodiak_cluster::{Change, ClusterMap};
 use kodiak_ring::RingBuilder;
 use kodiak_storage_api::{Placement, Policy, Protection};
@@ -63,6 +64,16 @@ fn of_standalone(settings: &Settings, change: &ClassChange) -> Result<Placement>
 pub(super) fn after_drain(settings: &Settings, device: &str) -> Result<Placement> {
     edited(settings, |_, file| {
         while file.drain(device)? {}
+        Ok(())
+    })
+}
+
+pub(super) fn after_addition(settings: &Settings, new: &Slot) -> Result<Placement> {
+    let changed = ring_files::with_device(settings, new)?;
+    edited(settings, |_, file| {
+        if let Some(changed) = changed.iter().find(|it| it.path == file.path) {
+            file.ring = changed.ring.clone();
+        }
         Ok(())
     })
 }

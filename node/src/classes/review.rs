@@ -1,5 +1,6 @@
 //! Refuses a change of layout that would not fit, or after which the store would survive less.
 
+pub mod new_devices;
 pub mod raise;
 mod space;
 

@@ -10,8 +10,10 @@ use kodiak_auth::Secret;
 use kodiak_cluster::map::check_name;
 use kodiak_cluster::message::{CallError, Welcome};
 use kodiak_cluster::{Change, Credentials, Home, JoinToken, NodeKey, Request, Response, call, message, tls};
+use kodiak_node::classes::review::new_devices;
 use kodiak_node::config::layers::inherited;
 use kodiak_node::config::roles::{Role, Roles};
+use kodiak_node::config::settings::Settings;
 use kodiak_node::config::{data, key_file};
 use kodiak_node::object_plane::shared::Shared;
 use kodiak_node::operator;
@@ -108,6 +110,9 @@ pub fn mark_rejected_join() {
 pub fn run(arguments: Join) -> Result<()> {
     let folder = arguments.machine.folder();
     let roles = join(arguments)?;
+    if let Ok(settings) = Settings::load(&folder.join(data::CONFIG)) {
+        new_devices::warn_if_too_small(&folder, &data::slots(&settings));
+    }
     say!("Start this node:   kodiak up --data {}", folder.display());
     if roles.has(Role::Storage) {
         say!("Watch it fill:     kodiak cluster watch --data {}", folder.display());
