@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kodiak_ring::NewDevice;
-use kodiak_storage_api::{Assignment, Begins, DeviceIndex, ListQuery, Share, StorageNode, Tree};
+use kodiak_storage_api::{Assignment, Begins, DeviceIndex, ListQuery, Share, StorageNode, Tree, WorkKind};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -88,6 +88,14 @@ async fn wrong_votes(cluster: &Cluster, expected: &Expected) -> Vec<String> {
     wrong
 }
 
+/// A device keeps a container until a worker has reported its totals to the account.
+async fn report_totals(cluster: &Cluster, node: usize) {
+    let node = &cluster.nodes[node];
+    let work = node.next_work(DEVICE, WorkKind::Totals, 0, 10).await.unwrap();
+    let ids = work.into_iter().map(|item| item.id).collect();
+    node.finish_work(DEVICE, WorkKind::Totals, ids).await.unwrap();
+}
+
 async fn is_complete(cluster: &Cluster, node: usize) -> bool {
     cluster.nodes[node].missing(DEVICE).await.unwrap().is_empty()
 }
@@ -109,6 +117,7 @@ async fn no_replica_votes_without_a_write_that_the_larger_ring_acknowledged() {
                     adopt(&cluster, node, Some(7));
                 }
                 assert_eq!(wrong_votes(&cluster, &expected).await, [""; 0], "seed {seed}");
+                report_totals(&cluster, node).await;
                 cluster.pass(&[node]).await;
             }
         }

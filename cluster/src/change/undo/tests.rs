@@ -68,9 +68,13 @@ fn the_raise_of_a_new_policy_is_taken_back_and_the_policy_stays() {
 fn a_record_ring_is_cut_without_the_blocks() {
     let before = RecordCount::new(5, vec!["gold".into()]).apply(&cluster()).unwrap().unwrap();
 
-    let after = undone(&grown(&before));
+    let step = grown(&before);
+    let after = undone(&step);
 
-    assert_eq!(rows(&after), rows(&before));
+    // The step has also rebalanced the blocks, and that stays.
+    let mut expected = rows(&before);
+    expected[FIRST_POLICY] = rows(&step).remove(FIRST_POLICY);
+    assert_eq!(rows(&after), expected);
     assert_eq!(cut_trees(&after), [Tree::Accounts, Tree::Containers, Tree::Objects(FIRST)]);
 }
 
