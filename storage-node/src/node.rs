@@ -456,7 +456,7 @@ impl Node {
     }
 
     /// Like [`Node::adopt`]. Each of `cuts` is a tree and the epoch of the cluster map that lowered its replica count.
-    /// The first time that a device is told of a cut, all its partitions of that tree become incomplete.
+    /// All the device's partitions of that tree become incomplete, each time until [`Node::confirm_cuts`].
     pub fn adopt_with_cuts(
         &self,
         device: DeviceIndex,
@@ -480,6 +480,20 @@ impl Node {
             break;
         }
         Ok(())
+    }
+
+    /// Call it once the node accepts no more calls under a map from before its cuts. A vote that a device has regained
+    /// under such a map must not outlast them. Blocks.
+    pub fn confirm_cuts(&self) {
+        for slot in self.devices.slots() {
+            if let Some(lasting) = slot.lasting().filter(|lasting| lasting.held.has_unconfirmed_cuts()) {
+                // A device that fails here only repeats its backfill.
+                let _ = slot.health.detached(move || {
+                    lasting.held.confirm_cuts();
+                    Ok(())
+                });
+            }
+        }
     }
 
     /// Its devices.

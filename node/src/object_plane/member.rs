@@ -326,6 +326,7 @@ impl Enlisted {
         let placement = map.placement(part.key.key.clone())?;
         let adopt = async || assignments::adopt_map(&part.node, part.membership.name(), &placement, &map);
         part.remotes.gate().adopt(map.epoch.0, adopt).await?;
+        part.node.confirm_cuts();
         part.placed.store(map.epoch.0, Ordering::Release);
         Ok((placement, part.remotes.nodes(map.epoch.0, &map.members)))
     }
@@ -484,6 +485,7 @@ impl Serving {
             Ok::<(), anyhow::Error>(self.store.set_placement(placement.clone(), &nodes)?)
         };
         gate.adopt(epoch, adopt).await?;
+        self.part.node.confirm_cuts();
         self.part.placed.store(epoch, Ordering::Release);
         Ok(())
     }

@@ -19,6 +19,8 @@ const FILE: &str = "cuts.json";
 pub(super) struct Cuts {
     file: PathBuf,
     expected: Mutex<Vec<(Tree, u64)>>,
+    /// Those for which the last adoption has given up the votes.
+    staged: Mutex<Vec<(Tree, u64)>>,
     applied: Mutex<Vec<(Tree, u64)>>,
 }
 
@@ -35,10 +37,11 @@ impl Cuts {
             StateFile::Intact(Stored { applied }) => applied,
             StateFile::Damaged(_) | StateFile::Missing => Vec::new(),
         };
-        Ok(Cuts { file, expected: Mutex::default(), applied: Mutex::new(applied) })
+        Ok(Cuts { file, expected: Mutex::default(), staged: Mutex::default(), applied: Mutex::new(applied) })
     }
 
     pub(super) fn expect(&self, cuts: &[(Tree, u64)]) {
+        self.staged.lock().clear();
         if !cuts.is_empty() {
             *self.expected.lock() = cuts.to_vec();
         }
@@ -51,7 +54,16 @@ impl Cuts {
     }
 
     /// To be called once the loss of the votes is on stable storage.
-    pub(super) fn mark_applied(&self, disk: &dyn Disk, cuts: &[(Tree, u64)]) {
+    pub(super) fn stage(&self, cuts: Vec<(Tree, u64)>) {
+        *self.staged.lock() = cuts;
+    }
+
+    pub(super) fn has_staged(&self) -> bool {
+        !self.staged.lock().is_empty()
+    }
+
+    pub(super) fn mark_applied(&self, disk: &dyn Disk) {
+        let cuts = std::mem::take(&mut *self.staged.lock());
         if cuts.is_empty() {
             return;
         }

@@ -135,6 +135,15 @@ impl Held {
         self.cuts.expect(cuts);
     }
 
+    pub(crate) fn has_unconfirmed_cuts(&self) -> bool {
+        self.cuts.has_staged()
+    }
+
+    /// See [`crate::Node::confirm_cuts`].
+    pub(crate) fn confirm_cuts(&self) {
+        self.cuts.mark_applied(self.disk.as_ref());
+    }
+
     /// See [`Share::adopt`]. On stable storage when this returns.
     pub fn adopt(&self, assignments: &[Assignment]) -> io::Result<()> {
         let mut adopted = self.adopted.lock();
@@ -148,7 +157,7 @@ impl Held {
         }
         let next = self.share.read().adopt(&kept).adopt(assignments);
         self.replace(next)?;
-        self.cuts.mark_applied(self.disk.as_ref(), &cuts);
+        self.cuts.stage(cuts);
 
         *adopted = Some(assignments.to_vec());
         *self.alone.write() = assignments.iter().filter(|it| it.alone).map(|it| it.tree).collect();

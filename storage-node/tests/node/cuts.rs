@@ -54,6 +54,11 @@ async fn raised(random: &mut StdRng) -> (Cluster, Expected) {
 
 /// Gives a node the smaller rings, with a cut at `epoch` if there is one.
 fn adopt(cluster: &Cluster, node: usize, epoch: Option<u64>) {
+    begin_adoption(cluster, node, epoch);
+    cluster.nodes[node].confirm_cuts();
+}
+
+fn begin_adoption(cluster: &Cluster, node: usize, epoch: Option<u64>) {
     let assignment = |tree: Tree| {
         let mut partitions: Vec<_> = cluster.map.partitions(tree).unwrap().collect();
         let power = partitions[0].power();
@@ -161,5 +166,17 @@ async fn a_device_gives_up_its_votes_once_for_each_cut_even_if_it_was_down() {
     assert!(is_complete(&cluster, 0).await);
 
     adopt(&cluster, 0, Some(9));
+    assert!(!is_complete(&cluster, 0).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vote_that_returns_before_the_node_has_switched_maps_is_given_up_again() {
+    let (mut cluster, _) = raised(&mut StdRng::seed_from_u64(0)).await;
+    cluster.truncate(KEPT.len());
+    ALL.into_iter().for_each(|node| begin_adoption(&cluster, node, Some(7)));
+    cluster.pass(&[0, 0]).await;
+    assert!(is_complete(&cluster, 0).await);
+
+    adopt(&cluster, 0, Some(7));
     assert!(!is_complete(&cluster, 0).await);
 }
