@@ -452,8 +452,20 @@ impl Node {
     /// A device is now a replica of these partitions, and of no others: see [`Assignment`]. To be called
     /// before any reader knows the rings. Does nothing for a device that is out. Blocks.
     pub fn adopt(&self, device: DeviceIndex, assignments: &[Assignment]) -> Result<(), NodeError> {
+        self.adopt_with_cuts(device, assignments, &[])
+    }
+
+    /// Like [`Node::adopt`]. Each of `cuts` is a tree and the epoch of the cluster map that lowered its replica count.
+    /// All the device's partitions of that tree become incomplete, each time until [`Node::confirm_cuts`].
+    pub fn adopt_with_cuts(
+        &self,
+        device: DeviceIndex,
+        assignments: &[Assignment],
+        cuts: &[(Tree, u64)],
+    ) -> Result<(), NodeError> {
         let slot = self.devices.slot(device)?;
         while let Some(lasting) = slot.lasting() {
+            lasting.held.expect_cuts(cuts);
             let (owned, failures) = (assignments.to_vec(), slot.health.failures());
             let adopted = slot.health.detached(move || Ok(lasting.adopt(&owned)));
             let mut deferred = slot.deferred.lock();
@@ -468,6 +480,20 @@ impl Node {
             break;
         }
         Ok(())
+    }
+
+    /// Call it once the node accepts no more calls under a map from before its cuts. A vote that a device has regained
+    /// under such a map must not outlast them. Blocks.
+    pub fn confirm_cuts(&self) {
+        for slot in self.devices.slots() {
+            if let Some(lasting) = slot.lasting().filter(|lasting| lasting.held.has_unconfirmed_cuts()) {
+                // A device that fails here only repeats its backfill.
+                let _ = slot.health.detached(move || {
+                    lasting.held.confirm_cuts();
+                    Ok(())
+                });
+            }
+        }
     }
 
     /// Its devices.

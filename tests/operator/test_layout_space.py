@@ -6,7 +6,7 @@ import shlex
 import shutil
 
 import pytest
-from framework import Cluster, wait_until
+from framework import FREE_PORT, Cluster, wait_until
 from stores import advice, assert_stored, refusal
 
 MIB = 1 << 20
@@ -105,6 +105,25 @@ def test_a_cluster_checks_the_devices_of_every_node(new_node, disk):
     first.cli("node", "drain", "n4")
     cluster.wait_until_settled()
     assert_stored(first, objects)
+
+
+@pytest.mark.long
+def test_a_new_device_that_is_too_small_for_its_share_gets_a_warning(new_node, disk):
+    node = standalone(new_node("alone"), disk, [100], replicas=1)
+    store(node, 70)
+    # The reserve takes most of this disk, but its weight is its whole size.
+    assert "too small" in node.cli("device", "add", "tiny", disk("tiny", 17)).stderr
+
+    cluster = Cluster(new_node)
+    first = cluster.add("--device", disk("first", 300)).up()
+    store(first, 60)
+    assert "too small" not in first.cli("device", "add", "spare", disk("spare", 100)).stderr
+    cluster.wait_until_settled()
+
+    # With three replicas, the third device gets a copy of everything.
+    options = ("--node", "n2", "--device", disk("small", 48), "--listen", FREE_PORT, "--cluster-listen", FREE_PORT)
+    joined = new_node("n2").cli("cluster", "join", *options, KODIAK_TOKEN=first.join_token())
+    assert "device d1 is too small" in joined.stderr
 
 
 def take_back(node, *command):
@@ -207,6 +226,57 @@ def test_a_change_of_classes_that_fills_a_device_is_taken_back(new_node, disk):
 
     wait_for_space(node)
     assert_stored(node, objects | store(node, 10, size=300_000, container="later"))
+
+
+@pytest.mark.long
+def test_a_cluster_takes_back_a_raise_that_fills_its_small_disks(new_node, disk):
+    cluster = Cluster(new_node)
+    for number in range(3):
+        cluster.add("--device", disk(f"large{number}", 400), disk(f"small{number}", 64)).up()
+    cluster.wait_until_settled()
+    first, second, third = cluster
+    objects = store(first, 90)
+    assert "no unfinished" in refusal(first, "cluster", "undo")
+
+    first.cli(*WIDE, "--force")
+    wait_until("status names the command", lambda: "kodiak cluster undo" in advice(first))
+    assert "kodiak cluster undo" in first.cli("cluster", "watch", "--timeout", 0, check=False).stderr
+
+    # A full device refuses these writes, so they are on only some of the remaining replicas.
+    swift = first.swift()
+    for number in range(30):
+        path, content = f"/kept/new{number}", random.Random(number).randbytes(100_000)
+        if swift.send("PUT", path, data=content).ok:
+            objects[path] = content
+        else:
+            wait_until("the refused write is deleted", lambda p=path: swift.send("DELETE", p).status_code in (204, 404))
+    assert len(objects) > 90, "no write was acknowledged"
+    deleted = [f"/kept/{number}" for number in range(5)]
+    for path in deleted:
+        swift("DELETE", path)
+        del objects[path]
+
+    third.kill()
+    assert "node n3 is down" in refusal(first, "cluster", "undo")
+    third.up()
+    wait_until("the step is taken back", lambda: second.cli("cluster", "undo", check=False).returncode == 0)
+    third.kill()
+    third.up()
+
+    def read_all():
+        responses = {path: swift.send("GET", path) for path in [*objects, *deleted]}
+        served = {path: it for path, it in responses.items() if it.status_code != 503}
+        assert {path: it.content for path, it in served.items() if it.status_code != 404} == {
+            path: objects[path] for path in served if path in objects
+        }
+        return len(served) == len(responses)
+
+    wait_until("every object is served", read_all)
+    wait_for_space(first)
+    assert "no unfinished" in refusal(first, "cluster", "undo")
+    assert "Policy-0 (3 replicas)" in first.cli("status", "--max-used", 100, check=False).stdout
+    assert_stored(third, objects | store(second, 10, size=300_000, container="later"))
+    first.cli("check", "--deep")
 
 
 @pytest.mark.long
