@@ -369,6 +369,10 @@ impl Store {
     }
 
     async fn keeps_versions(&self, object: &ObjectPath) -> Result<bool, StoreError> {
+        // A transfer job deletes its containers when it ends, and never enables versioning.
+        if object.account() == super::transfer::ACCOUNT {
+            return Ok(false);
+        }
         let bucket = self.container_record(object.account(), object.container()).await?;
         Ok(Versioning::of(&bucket) != Versioning::Never)
     }

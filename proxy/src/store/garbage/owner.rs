@@ -2,7 +2,7 @@
 
 use kodiak_storage_api::{ObjectPath, PolicyIndex};
 
-use crate::store::{PARTS, UPLOADS};
+use crate::store::{PARTS, UPLOADS, transfer};
 
 /// Begins the account of an owner whose record is in another policy than the block. That policy's index follows.
 const OTHER_POLICY: &str = "\0policy-";
@@ -23,7 +23,8 @@ pub(in crate::store) fn owner(part: &ObjectPath, heir: &ObjectPath) -> ObjectPat
 
 /// The record's path, and the object that may have taken its extents over; none if nobody knows.
 pub(super) fn parse(owner: &ObjectPath) -> Option<(ObjectPath, ObjectPath)> {
-    if !owner.account().starts_with('\0') {
+    // Apart from those of parts, no other hidden account has objects with blocks.
+    if !owner.account().starts_with('\0') || owner.account() == transfer::ACCOUNT {
         return Some((owner.clone(), owner.clone()));
     }
     let (part, heir) = owner.object().split_once(HEIR)?;

@@ -194,6 +194,21 @@ async fn a_block_is_checked_when_it_is_a_day_old_and_then_monthly() {
 }
 
 #[tokio::test]
+async fn an_interrupted_upload_of_a_transfer_job_is_cleaned_up() {
+    let mut rig = Rig::with_objects(0).await;
+    let account = crate::store::transfer::ACCOUNT;
+    rig.store.create_hidden(account, "jobs", POLICY).await.unwrap();
+    rig.upload(ObjectPath::new(account, "jobs", "job"), true).await;
+    let in_use = rig.blocks().await;
+    rig.upload(ObjectPath::new(account, "jobs", "job"), false).await;
+    rig.upload(ObjectPath::new(account, "jobs", "new"), false).await;
+    rig.upload(ObjectPath::new(account, "dropped", "entry"), false).await;
+
+    assert_eq!(rig.passes([2 * DAY, 5 * DAY]).await, [0, 3]);
+    assert_eq!(rig.blocks().await, in_use);
+}
+
+#[tokio::test]
 async fn a_store_of_nothing_but_a_little_garbage_is_cleaned_up_only_with_its_own_key() {
     let mut rig = Rig::with_objects(0).await;
     rig.interrupt_uploads(2).await;
