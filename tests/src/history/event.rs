@@ -2,6 +2,8 @@
 
 use std::fmt::{self, Display, Formatter};
 
+use kodiak_storage_api::Timestamp;
+
 use super::Versioning;
 
 /// The protocol of a request.
@@ -102,7 +104,7 @@ pub(crate) struct Seen {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(crate) enum Outcome {
-    /// A 5xx, a timeout or a lost connection. The request may take effect at any later time, at most once.
+    /// A 5xx, a timeout or a lost connection. The request may take effect later, at most once: see [`Event::supersedes`].
     Unknown,
     /// With the version that was created or edited.
     Done(Name),
@@ -132,6 +134,29 @@ pub(crate) struct Event {
     pub outcome: Outcome,
     pub begun: u32,
     pub ended: u32,
+    /// The timestamps that its proxies can have issued for it. `None` unless every attempt has got a response.
+    pub clock: Option<ClockRange>,
+}
+
+/// Bounds of a proxy's logical clock.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[non_exhaustive]
+pub struct ClockRange {
+    /// Its next timestamp is later than this.
+    pub(crate) earliest: Timestamp,
+    /// It has issued none that is later than this.
+    pub(crate) latest: Timestamp,
+}
+
+impl ClockRange {
+    /// The clock is between these two timestamps.
+    pub fn new(earliest: Timestamp, latest: Timestamp) -> ClockRange {
+        ClockRange { earliest, latest }
+    }
+
+    pub(crate) fn union(self, other: ClockRange) -> ClockRange {
+        ClockRange::new(self.earliest.min(other.earliest), self.latest.max(other.latest))
+    }
 }
 
 impl Operation {
@@ -154,6 +179,18 @@ impl Event {
 
     pub fn ended_before(&self, other: &Event) -> bool {
         !self.is_unknown() && self.ended < other.begun
+    }
+
+    /// Whether `failed` can take effect only before this event. That holds for a write that got a 5xx, once a later put or
+    /// delete is acknowledged, unless the clock of the later request's proxy is still behind.
+    pub fn supersedes(&self, failed: &Event) -> bool {
+        let is_acknowledged = matches!(self.outcome, Outcome::Done(_) | Outcome::NothingToDelete(_));
+        let is_ahead = self.clock.zip(failed.clock).is_some_and(|(own, other)| own.earliest >= other.latest);
+        matches!(self.operation, Operation::Put(..) | Operation::Delete(_))
+            && is_acknowledged
+            && failed.is_unknown()
+            && failed.ended < self.begun
+            && is_ahead
     }
 
     /// The versions that the response describes.
@@ -249,11 +286,15 @@ impl Display for Outcome {
 
 impl Display for Event {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Event { number, api, node, versioning, operation, outcome, begun, ended } = self;
+        let Event { number, api, node, versioning, operation, outcome, begun, ended, clock } = self;
         let (api, versioning) = (format!("{api:?}"), format!("{versioning:?}"));
         write!(
             f,
             "{begun:>3}..{ended:<3} #{number:<3} node {node} {api:<5} {versioning:<9} {operation} -> {outcome}"
-        )
+        )?;
+        match clock {
+            Some(clock) if !operation.is_read() => write!(f, " (clock {}..{})", clock.earliest, clock.latest),
+            _ => Ok(()),
+        }
     }
 }

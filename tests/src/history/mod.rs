@@ -11,7 +11,7 @@ mod shrink;
 #[cfg(test)]
 mod tests;
 
-pub use event::Api;
+pub use event::{Api, ClockRange};
 pub(crate) use event::{Condition, Content, Edit, Entry, Event, Id, Name, Operation, Outcome, Seen, Target};
 pub(crate) use model::{Rules, Versioning};
 pub(crate) use search::{Verdict, check};

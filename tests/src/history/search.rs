@@ -1,8 +1,9 @@
 //! Searches for an order of the events that respects real time and explains every response.
 //!
 //! This is Wing and Gong's algorithm with Lowe's memory of visited states. A write with an unknown outcome may take
-//! effect at any time after it began, or never. Trying every place for each would take too long, so the search prefers
-//! the orders that assume least. It tries the others before it reports a violation.
+//! effect at any time after it began and before it is [superseded](Event::supersedes), or never. Trying every place for
+//! each would take too long, so the search prefers the orders that assume least. It tries the others before it reports a
+//! violation.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -38,6 +39,8 @@ struct Search<'a> {
     ids: Ids,
     /// Each with the index of its event.
     listings: Vec<(usize, Listing<'a>)>,
+    /// By event: a bit for each event that supersedes it.
+    superseded_by: Vec<u128>,
 }
 
 /// Checks the history of one key, which starts empty. Visits at most `budget` states.
@@ -45,7 +48,8 @@ pub(crate) fn check(events: &[Event], rules: Rules, budget: usize) -> Verdict {
     assert!(events.len() <= 128, "a history has at most 128 events");
     let listings =
         events.iter().enumerate().filter_map(|(index, event)| Some((index, Listing::of(event, events)?)));
-    let search = Search { events, rules, ids: Ids::of(events), listings: listings.collect() };
+    let superseded_by = events.iter().map(|failed| superseding(events, failed)).collect();
+    let search = Search { events, rules, ids: Ids::of(events), listings: listings.collect(), superseded_by };
     let claims = search.listings.iter().map(|(_, listing)| listing.initial()).collect();
     // A stack for each cost: depth first among the cheapest states.
     let mut open = BTreeMap::from([(0, vec![State { done: 0, key: Key::default(), claims }])]);
@@ -70,13 +74,18 @@ pub(crate) fn check(events: &[Event], rules: Rules, budget: usize) -> Verdict {
     Verdict::Violation
 }
 
+fn superseding(events: &[Event], failed: &Event) -> u128 {
+    events.iter().enumerate().map(|(index, event)| u128::from(event.supersedes(failed)) << index).sum()
+}
+
 impl Search<'_> {
     /// The events that can come next, or `None` if every response is explained.
     fn ready(&self, state: &State) -> Option<Vec<usize>> {
         let waiting = || self.events.iter().enumerate().filter(|(index, _)| state.done >> index & 1 == 0);
         let first_end =
             waiting().filter(|(_, event)| !event.is_unknown()).map(|(_, event)| event.ended).min()?;
-        Some(waiting().filter(|(_, event)| event.begun < first_end).map(|(index, _)| index).collect())
+        let begun = waiting().filter(|(_, event)| event.begun < first_end).map(|(index, _)| index);
+        Some(begun.filter(|index| state.done & self.superseded_by[*index] == 0).collect())
     }
 
     /// The next states with their costs, the most likely first.

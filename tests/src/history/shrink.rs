@@ -25,6 +25,7 @@ pub(crate) fn shrink(events: &[Event], rules: Rules) -> Vec<Event> {
     let is_needed = |index: &usize| {
         let mut optional = kept.clone();
         optional[*index].outcome = Outcome::Unknown;
+        optional[*index].clock = None;
         !kept[*index].may_have_effect() || is_valid(&optional)
     };
     let needed = (0..kept.len() - 1).filter(is_needed).chain([kept.len() - 1]);
@@ -45,7 +46,7 @@ fn until(events: &[Event], time: u32) -> Vec<Event> {
     let known = |event: &Event| match event.ended <= time {
         true => Some(event.clone()),
         false if event.operation.is_read() => None,
-        false => Some(Event { outcome: Outcome::Unknown, ..event.clone() }),
+        false => Some(Event { outcome: Outcome::Unknown, clock: None, ..event.clone() }),
     };
     events.iter().filter(|event| event.begun < time).filter_map(known).collect()
 }

@@ -1,5 +1,7 @@
 //! Hand-made histories. Event `n` writes `data(n)` and, in a versioned bucket, the version `v(n)`.
 
+use kodiak_storage_api::Timestamp;
+
 use super::Operation::{Delete, Get, GetTag, List, ListVersions, Put, Restore};
 use super::Outcome::{Done, Listed, Locked, Unknown, Unmet};
 use super::Target::Current;
@@ -38,6 +40,10 @@ fn latest(entry: Entry) -> Entry {
     Entry { latest: true, ..entry }
 }
 
+fn clock(earliest: u32, latest: u32) -> ClockRange {
+    ClockRange::new(Timestamp::from_micros(earliest.into(), 0), Timestamp::from_micros(latest.into(), 0))
+}
+
 fn remove(number: u32) -> Operation {
     Operation::DeleteVersion { name: v(number), bypass: false }
 }
@@ -70,6 +76,7 @@ impl History {
             outcome,
             begun,
             ended,
+            clock: Some(clock(begun, ended)),
         });
         next
     }
@@ -97,7 +104,12 @@ impl History {
         self.put_if(Condition::None)
     }
 
+    /// A put that gets no response.
     fn failed_put(&self) -> History {
+        self.put_with_503().last(|event| event.clock = None)
+    }
+
+    fn put_with_503(&self) -> History {
         self.put().last(|event| event.outcome = Unknown)
     }
 
@@ -157,6 +169,33 @@ fn a_failed_write_takes_effect_late_or_never_but_only_once() {
     let twice = [latest(Entry { name: v(9), ..version(2) }), version(2), version(1)];
     History::of_versions(1).failed_put().lists(&twice[1..]).valid();
     History::of_versions(1).failed_put().lists(&twice).invalid();
+}
+
+#[test]
+fn an_acknowledged_delete_supersedes_a_write_that_had_failed() {
+    let delete = |history: &History| history.then(Delete(Condition::None), OK);
+    let empty = History::new(Versioning::Never);
+    let failed = empty.put_with_503();
+    delete(&failed).get(null(1)).invalid();
+    delete(&failed).then(Get(Current), Unmet).valid();
+    delete(&failed.get(null(1))).then(Get(Current), Unmet).valid();
+    let not_found = failed.then(Delete(Condition::None), Outcome::NothingToDelete(Name::Null)).by_swift();
+    not_found.get(null(1)).invalid();
+
+    // The put may still be running, the delete has failed too, or the delete's proxy has a slow clock.
+    delete(&empty.failed_put()).get(null(1)).valid();
+    delete(&failed.clone().slow()).get(null(1)).valid();
+    failed.then(Delete(Condition::None), Unknown).get(null(1)).valid();
+    delete(&failed).last(|event| event.clock = Some(clock(12, 17))).get(null(1)).valid();
+}
+
+#[test]
+fn an_acknowledged_put_supersedes_a_write_that_had_failed() {
+    let failed = History::of_versions(0).put_with_503();
+    failed.put().get(version(1)).invalid();
+    failed.put().lists(&[latest(version(2)), version(1)]).valid();
+    failed.then(Get(Current), Unmet).get(version(1)).valid();
+    History::of_versions(1).then(Delete(Condition::None), Unknown).put().then(Get(Current), Unmet).invalid();
 }
 
 #[test]

@@ -15,7 +15,8 @@ use super::wire::Wire;
 use super::{Bucket, Report};
 use crate::Answer;
 use crate::history::{
-    Api, Condition, Content, Event, Name, Operation, Outcome, Target, Verdict, Versioning, check, shrink,
+    Api, ClockRange, Condition, Content, Event, Name, Operation, Outcome, Target, Verdict, Versioning, check,
+    shrink,
 };
 
 const CLIENTS: usize = 3;
@@ -151,6 +152,7 @@ impl Key {
             outcome: Outcome::Unknown,
             begun: number,
             ended: 0,
+            clock: None,
         };
         let sent = match operation {
             Operation::Put(content, condition) if content.multipart => {
@@ -173,8 +175,13 @@ impl Key {
 
     /// Sets the event's outcome, and returns whether the request may have arrived.
     async fn send(&self, session: &Session, event: &mut Event, call: &Call) -> bool {
+        let before: Vec<_> =
+            (0..session.transport.nodes()).map(|node| session.transport.clock(node)).collect();
         let answer = first_to_accept(session, &mut event.node, call).await;
+        event.clock = None;
         if let Ok(answer) = &answer {
+            let clocks = before.get(event.node).copied().flatten().zip(session.transport.clock(event.node));
+            event.clock = clocks.map(|(before, after)| ClockRange::new(before.earliest, after.latest));
             self.note_server_error(event, answer);
             event.outcome = self.record.lock().wire.outcome(call.api, event.operation, answer);
         }
@@ -203,7 +210,9 @@ impl Key {
         let sent = self.send(session, event, &complete).await;
         if sent && event.is_unknown() {
             event.node = (event.node + 1) % session.transport.nodes();
+            let first = event.clock;
             self.send(session, event, &complete).await;
+            event.clock = first.zip(event.clock).map(|(first, second)| first.union(second));
             // A refusal of the second attempt says nothing about the first.
             if !matches!(event.outcome, Outcome::Done(_)) {
                 event.outcome = Outcome::Unknown;

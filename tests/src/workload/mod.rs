@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::sleep;
 
-pub use crate::history::Api;
+pub use crate::history::{Api, ClockRange};
 use crate::history::{Outcome, Versioning};
 pub use buckets::{BUCKETS, Bucket, ERASURE_CLASS, ERASURE_POLICY, REPLICATED_POLICY};
 use key::Key;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::{Method, Request};
 use tokio::time::{sleep, timeout};
 
-use super::Api;
+use super::{Api, ClockRange};
 use crate::Answer;
 
 /// The client gives up on a request after this time.
@@ -25,6 +25,11 @@ pub trait Transport: Send + Sync {
 
     /// Sends a request, whose URI is a path, to one node.
     async fn send(&self, node: usize, api: Api, request: Request<Bytes>) -> Result<Answer, Lost>;
+
+    /// The logical clock of a node now. Without it, a failed write may take effect at any later time.
+    fn clock(&self, _node: usize) -> Option<ClockRange> {
+        None
+    }
 }
 
 /// Why a request has no response.

@@ -14,7 +14,8 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use kodiak_tests::workload::{Api, ERASURE_POLICY, Lost, Transport};
+use kodiak_storage_api::{Clock, Timestamp};
+use kodiak_tests::workload::{Api, ClockRange, ERASURE_POLICY, Lost, Transport};
 use kodiak_tests::{Answer, Endpoints, loopback, program};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
@@ -25,6 +26,8 @@ use crate::cluster::settled;
 
 pub const NODES: usize = 3;
 pub const TIMEOUT: Duration = Duration::from_secs(240);
+/// A start can set the logical clocks ahead to the node's ballot ceiling, which leads them by up to two seconds.
+const LEAD_OF_A_START_MICROS: u64 = 2_500_000;
 
 /// The nodes that a run starts with.
 #[derive(Clone, Copy)]
@@ -41,9 +44,16 @@ pub const REPLICATED: Layout = Layout { nodes: NODES, devices: 1, erasure: None 
 pub struct Connections {
     http: Client<HttpConnector, Full<Bytes>>,
     endpoints: Mutex<Vec<Endpoints>>,
+    /// The latest time to which a start can have set a logical clock, in microseconds.
+    ceiling: Mutex<u64>,
 }
 
 impl Connections {
+    fn note_start(&self) {
+        let mut ceiling = self.ceiling.lock();
+        *ceiling = wall_micros().max(*ceiling) + LEAD_OF_A_START_MICROS;
+    }
+
     pub fn endpoints_of(&self, node: usize) -> Endpoints {
         self.endpoints.lock()[node].clone()
     }
@@ -70,6 +80,17 @@ impl Transport for Connections {
         let body = body.collect().await.map_err(|_| Lost::NoResponse)?.to_bytes();
         Ok(Answer { status: parts.status, headers: parts.headers, body })
     }
+
+    fn clock(&self, _: usize) -> Option<ClockRange> {
+        // All nodes have this machine's wall clock.
+        let now = wall_micros();
+        let latest = now.max(*self.ceiling.lock()) + 1;
+        Some(ClockRange::new(Timestamp::from_micros(now - 1, 0), Timestamp::from_micros(latest, 0)))
+    }
+}
+
+fn wall_micros() -> u64 {
+    Clock::system(0).wall_micros()
 }
 
 /// The running cluster. Dropping it kills the nodes.
@@ -88,7 +109,8 @@ impl Nodes {
         connector.set_nodelay(true);
         let http =
             Client::builder(TokioExecutor::new()).pool_idle_timeout(Duration::from_secs(20)).build(connector);
-        let connections = Arc::new(Connections { http, endpoints: Mutex::default() });
+        let connections =
+            Arc::new(Connections { http, endpoints: Mutex::default(), ceiling: Mutex::default() });
         let folder = TempDir::with_prefix("kodiak-histories-")?;
         let mut nodes = Nodes { connections, network, layout, processes: Vec::new(), folder };
         if layout.erasure.is_some() {
@@ -160,6 +182,7 @@ impl Nodes {
 
     fn spawn(&self, node: usize) -> Result<Child> {
         let log = fs::OpenOptions::new().create(true).append(true).open(self.data(node).join("log"))?;
+        self.connections.note_start();
         let mut command = self.kodiak(node, &["up"])?;
         if self.layout.erasure.is_some() {
             command.env("LD_PRELOAD", self.folder.path().join("faults.so")).env("FAULTS", self.folder.path());

@@ -16,7 +16,7 @@ use kodiak_proxy::store::{EncryptionSettings, LifecycleSettings, Weakness};
 use kodiak_proxy::swift::{SwiftFront, SwiftSettings};
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_tests::Answer;
-use kodiak_tests::workload::{Api, BUCKETS, Lost, Report, Round, Session, Size, Transport};
+use kodiak_tests::workload::{Api, BUCKETS, ClockRange, Lost, Report, Round, Session, Size, Transport};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -117,6 +117,12 @@ impl Transport for Cluster {
             return Err(Lost::NoResponse);
         }
         Ok(Answer { status: parts.status, headers: parts.headers, body })
+    }
+
+    fn clock(&self, place: usize) -> Option<ClockRange> {
+        // Its wall clock can jump back before the next timestamp, so only the last one is certain.
+        let last = self.world.process(place).1.clock().last();
+        Some(ClockRange::new(last, last))
     }
 }
 
