@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use kodiak_storage_api::NodeError;
+use kodiak_storage_api::{NodeError, Tree};
 use rustix::fs::StatVfsMountFlags;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +38,8 @@ pub struct Report {
     /// Removed devices that are still open.
     pub leaving: Vec<String>,
     pub losses: Losses,
+    /// Partitions in which its reads have found a wrong fragment that may still be stored. No digest shows those.
+    pub suspect_partitions: Vec<(Tree, u32)>,
     /// An only replica has lost log records, and the operator has not accepted that yet.
     pub has_lost_records: bool,
     /// A device is looking for writes that it missed. Commands of 0.3.0 wait for that.
@@ -165,6 +167,7 @@ impl Sources {
 
         let backfilling =
             self.node.status().into_iter().filter(|it| it.missing > 0).map(|it| it.name).collect();
+        let suspects = self.losses.store.suspect_partitions().into_iter();
         let inventory = self.inventory.lock();
         Report {
             backfilling,
@@ -181,6 +184,7 @@ impl Sources {
             outage_groups: inventory.indexes.outage_groups(&inventory.file_systems),
             leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
+            suspect_partitions: suspects.map(|(tree, partition)| (tree, partition.number())).collect(),
             checkpoint: self.checkpoints.get().and_then(|it| it.report()),
             full_devices: Vec::from_iter(full_devices),
             devices_without_inodes,

@@ -11,6 +11,8 @@ from stores import advice, assert_stored, fault, faulty, fill, metric, summary
 
 #: Files whose content is never read.
 UNREAD = {"ballast", "probe"}
+#: Flipping these bits anywhere in a message leaves its CRC-32 unchanged.
+CRC_POLYNOMIAL = bytes.fromhex("410671db01")
 
 
 def standalone(new_node, *options, name="n1"):
@@ -330,6 +332,58 @@ def test_a_damaged_fragment_that_a_read_finds_is_repaired(new_node):
 
     wait_until("the fragment is written again", lambda: count_copies(node.folder, content[:64]))
     assert metric(node, "kodiak_audit_damaged_total") == 1
+
+
+def falsify(node, start):
+    """Changes the fragment that starts with these bytes, and its stored digest, so that all CRCs still match."""
+    [disk] = [disk for disk in node.folder.glob("d?") if count_copies(disk, start)]
+    segment, data = locate(disk, start)
+    owner = b"older/rotten"
+    digest = segment.read_bytes().rindex(owner, 0, data) + len(owner)
+    for offset in data, digest:
+        for index, mask in enumerate(CRC_POLYNOMIAL):
+            flip(segment, offset + index, mask)
+
+
+@pytest.mark.long
+def test_a_wrong_fragment_that_a_read_finds_is_repaired(new_node):
+    node = without_auditor(standalone(new_node, "--devices", 3, "--erasure", "2+1"))
+    content = store(node, 100_000)
+    falsify(node, content[:64])
+
+    assert node.swift()("GET", "/older/rotten").content == content
+
+    wait_until("the fragment is written again", lambda: count_copies(node.folder, content[:64]))
+    assert "does not match the checksums of its block" in node.log_text()
+    assert "0 lost, 0 damaged" in node.cli("check", "--deep").stdout
+
+
+@pytest.mark.long
+def test_wrong_fragments_that_cannot_be_repaired_leave_no_margin(new_cluster):
+    nodes = new_cluster(3, settings={"storage.repair": {"audit_rate": 1000, "free_after": 1}})
+    nodes[0].cli("cluster", "policy", "add", "coded", "--erasure=2+1")
+    nodes[0].cli("cluster", "watch")
+    nodes[0].swift()("PUT", "/older", headers={"X-Storage-Policy": "coded"})
+    for node in nodes:
+        without_auditor(node)
+    content = store(nodes[0], 2 * 49_152)
+
+    def margin():
+        return summary(nodes[1])["objects_may_fail"]["without_data_loss"]["nodes"]
+
+    assert margin() == 1
+    for start in content[:64], content[49_152:][:64]:
+        [holder] = [node for node in nodes if count_copies(node.folder, start)]
+        falsify(holder, start)
+
+    assert nodes[0].swift().send("GET", "/older/rotten").status_code >= 500
+
+    assert margin() == 0
+    wait_until("status reports the loss", lambda: summary(nodes[1])["objects"]["lost"] == 1)
+    assert "older/rotten" in nodes[0].cli("check", check=False).stdout
+
+    nodes[0].swift()("DELETE", "/older/rotten")
+    wait_until("status agrees", lambda: summary(nodes[1])["objects"]["lost"] == 0 and margin() == 1)
 
 
 @pytest.mark.long

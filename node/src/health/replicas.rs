@@ -100,6 +100,8 @@ pub(super) struct Inventory<'a> {
     with_handoffs: HashSet<Tree>,
     has_write_affinity: bool,
     gaps: HashMap<(Tree, u32), &'a Gap>,
+    /// Partitions with a wrong fragment, which its device counts as intact.
+    suspects: HashSet<(Tree, u32)>,
 }
 
 pub(super) fn can_survey(nodes: &[Node]) -> bool {
@@ -126,8 +128,10 @@ impl<'a> Inventory<'a> {
             with_handoffs: HashSet::new(),
             has_write_affinity: may_have_write_affinity(placement, nodes),
             gaps: gaps.map(|gap| ((gap.tree, gap.partition), gap)).collect(),
+            suspects: HashSet::new(),
         };
         for (node, status) in nodes.iter().filter_map(|node| Some((&node.name, node.status.as_ref().ok()?))) {
+            inventory.suspects.extend(&status.report.suspect_partitions);
             for holding in &status.holdings {
                 let name = &holding.device;
                 let disk = status.report.disks.get(name).copied().ok_or(name.as_str());
@@ -206,6 +210,7 @@ impl<'a> Inventory<'a> {
             names.iter().filter_map(|(node, name)| Some(find(node, name)?.device)).collect()
         };
         let holders = match self.gaps.get(&(tree, number)) {
+            _ if self.suspects.contains(&(tree, number)) => None,
             // The device has reported by other rings.
             _ if complete.iter().any(|it| !it.digests.contains_key(&number)) => None,
             _ if !may_differ => Some(Vec::new()),

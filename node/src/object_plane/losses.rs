@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kodiak_proxy::store::{Finding, Inspection, Store};
@@ -42,6 +43,8 @@ pub struct LossWatch {
     node: Arc<Node>,
     file: PathBuf,
     repair_time: Duration,
+    /// A read has found a wrong fragment that cannot be repaired, and no search has been scheduled for it yet.
+    has_unrepairable: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -53,12 +56,12 @@ impl LossWatch {
         };
         let state = Mutex::new(std::fs::read(&file).map(parse).unwrap_or_default());
         let repair_time = Duration::from_secs(settings.storage.repair.interval.saturating_mul(REPAIR_PASSES));
-        LossWatch { store, node, file, repair_time, state }
+        LossWatch { store, node, file, repair_time, has_unrepairable: false.into(), state }
     }
 
     pub fn losses(&self) -> Losses {
         // Read first: a request moves from the devices to the state.
-        let is_requested = self.node.needs_check();
+        let is_requested = self.node.needs_check() || self.has_unrepairable.load(Ordering::Relaxed);
         let State { is_pending, last, .. } = &*self.state.lock();
         Losses { lost: last.lost, damaged: last.damaged, check_pending: is_requested || *is_pending }
     }
@@ -90,6 +93,14 @@ impl LossWatch {
     }
 
     pub async fn run(&self) -> Infallible {
+        let request_search = || self.has_unrepairable.store(true, Ordering::Relaxed);
+        tokio::select! {
+            never = Box::pin(self.store.repair_wrong_fragments(request_search)) => never,
+            never = self.watch() => never,
+        }
+    }
+
+    async fn watch(&self) -> Infallible {
         let (mut next_review, mut next_search, mut attempts) = (Instant::now(), Instant::now(), 0);
         let mut next_partial = Instant::now() + PARTIAL_AFTER;
         loop {
@@ -99,6 +110,9 @@ impl LossWatch {
             if self.node.needs_check() {
                 self.update(|state| state.is_pending = true).await;
                 self.node.begin_check().await;
+            }
+            if self.has_unrepairable.swap(false, Ordering::Relaxed) {
+                self.update(|state| state.is_pending = true).await;
             }
             let begun = Instant::now();
             if begun >= next_review {

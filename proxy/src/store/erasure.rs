@@ -21,17 +21,21 @@ use kodiak_storage_api::{
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
+use super::integrity::Suspects;
 use super::{Store, StoreError, hedge};
 use crate::observe::record::Timer;
 use verify::Digests;
 
-/// When a read last had to reconstruct a fragment.
+/// What reads have noted about fragments that they could not use. A healthy read notes nothing.
 #[derive(Default)]
-pub(super) struct Reconstructions(Mutex<Option<Instant>>);
+pub(super) struct ReadFaults {
+    last_reconstruction: Mutex<Option<Instant>>,
+    pub(super) suspects: Suspects,
+}
 
-impl Reconstructions {
-    pub(super) fn are_recent(&self) -> bool {
-        self.0.lock().is_some_and(|at| at.elapsed().as_secs() < 10)
+impl ReadFaults {
+    pub(super) fn has_recent_reconstruction(&self) -> bool {
+        self.last_reconstruction.lock().is_some_and(|at| at.elapsed().as_secs() < 10)
     }
 }
 
@@ -41,7 +45,7 @@ pub(super) struct Fragments {
     /// The object or part that the block belongs to.
     owner: ObjectPath,
     map: Arc<Map>,
-    reconstructions: Arc<Reconstructions>,
+    faults: Arc<ReadFaults>,
     pub(super) codec: Arc<Codec>,
     pub(super) key: BlockKey,
     /// By fragment.
@@ -165,11 +169,11 @@ impl Fragments {
             return Ok(bytes.clone());
         }
         metrics::counter!("kodiak_fragments_rebuilt_total").increment(1);
-        *self.reconstructions.0.lock() = Some(Instant::now());
+        *self.faults.last_reconstruction.lock() = Some(Instant::now());
         let rebuilt = self.codec.rebuild(found, fragment)?;
         // A part of a fragment has no checksum. It is right if its sources and the code are, and those were checked.
         if rebuilt.len() == self.codec.code().fragment_len(self.len) {
-            self.check_bytes(fragment, &rebuilt)?;
+            self.check_bytes(fragment, &rebuilt).inspect_err(|_| self.suspect())?;
         }
         Ok(rebuilt)
     }
@@ -212,7 +216,7 @@ impl Store {
         Ok(Some(Fragments {
             owner: owner.clone(),
             map: Arc::clone(&map),
-            reconstructions: self.reconstructions.clone(),
+            faults: self.read_faults.clone(),
             codec,
             key,
             replicas,

@@ -207,7 +207,7 @@ pub struct Store {
     upgrade: upgrade::Gate,
     upload_memory: UploadMemory,
     download_memory: DownloadMemory,
-    reconstructions: Arc<erasure::Reconstructions>,
+    read_faults: Arc<erasure::ReadFaults>,
     encryption: encryption::EncryptionState,
     /// Their threads begin with the first upload that needs them.
     hashers: OnceLock<Hashers>,
@@ -326,7 +326,7 @@ impl Store {
             upgrade: upgrade::Gate::default(),
             upload_memory: UploadMemory::default(),
             download_memory: DownloadMemory::default(),
-            reconstructions: Arc::default(),
+            read_faults: Arc::default(),
             encryption: Default::default(),
             hashers: OnceLock::new(),
             encoders: FairSemaphore::new(cpu::cores()),

@@ -257,7 +257,7 @@ impl OpenObject {
         };
         let mut pieces = Pieces::new(extents.to_vec(), range);
         if matches!(self.store.map().codec(blocks.unwrap_or(self.policy)), Ok(Some(_))) {
-            pieces = pieces.of_fragments(self.store.reconstructions.are_recent());
+            pieces = pieces.of_fragments(self.store.read_faults.has_recent_reconstruction());
         }
         match memory {
             Some(memory) => memory.stream(pieces, read),

@@ -10,8 +10,8 @@ use futures_util::TryStreamExt;
 use kodiak_ring::{NewDevice, PlacementKey, RingBuilder};
 use kodiak_storage_api::memory::{Faults, MemoryNode};
 use kodiak_storage_api::{
-    BLOCK_SIZE, BlockKey, BlockWrite, Clock, DataId, DeviceIndex, FragmentRead, Layout, ObjectPath,
-    ObjectRecord, Policy, PolicyIndex, Protection, Replica, StorageNode,
+    BLOCK_SIZE, BlockKey, BlockWrite, Clock, DataId, DeviceIndex, FragmentRead, Layout, NodeError,
+    ObjectPath, ObjectRecord, Policy, PolicyIndex, Protection, Replica, StorageNode,
 };
 
 use crate::store::encryption::{EncryptionSettings, Scheme};
@@ -27,6 +27,8 @@ const FRAGMENT: u64 = SIZE as u64 / 4;
 struct Member {
     node: Arc<MemoryNode>,
     is_old: AtomicBool,
+    /// It fails the first call of every check of a block.
+    is_down: AtomicBool,
     calls: AtomicUsize,
 }
 
@@ -46,6 +48,12 @@ macro_rules! pass {
         $member.calls.fetch_add(1, Relaxed);
         $member.node.block_checksums $arguments.await
     }};
+    ($member:ident, block_infos $arguments:tt) => {
+        match $member.is_down.load(Relaxed) {
+            true => Err(NodeError::Unavailable("down".into())),
+            false => $member.node.block_infos $arguments.await,
+        }
+    };
     ($member:ident, $method:ident $arguments:tt) => { $member.node.$method $arguments.await };
 }
 
@@ -97,7 +105,7 @@ impl Site {
         let clock = Arc::new(Clock::system(1));
         let member = |_| {
             let node = MemoryNode::new(Faults::default(), clock.clone(), || Duration::ZERO);
-            Arc::new(Member { node, is_old: false.into(), calls: 0.into() })
+            Arc::new(Member { node, is_old: false.into(), is_down: false.into(), calls: 0.into() })
         };
         let members: Vec<_> = (0..6).map(member).collect();
         let named = |node: usize| (format!("n{node}"), members[node].clone() as Arc<dyn StorageNode>);
@@ -190,6 +198,35 @@ impl Site {
         holder.node.delete_blocks(holder.device, vec![key]).await.unwrap();
     }
 
+    async fn member_with(&self, key: &str, fragment: usize) -> &Member {
+        let (holder, _) = self.fragment(key, fragment).await;
+        let is_holder =
+            |member: &&Arc<Member>| Arc::as_ptr(member).addr() == Arc::as_ptr(&holder.node).addr();
+        self.members.iter().find(is_holder).unwrap()
+    }
+
+    async fn missing_fragments(&self, key: &str) -> Vec<usize> {
+        let mut missing = Vec::new();
+        for fragment in 0..6 {
+            let (holder, key) = self.fragment(key, fragment).await;
+            let infos = holder.node.block_infos(holder.device, vec![key]).await.unwrap();
+            missing.extend(infos[0].is_none().then_some(fragment));
+        }
+        missing
+    }
+
+    /// Runs the repair of suspects for a minute of paused time. Returns how often it has given up on a block.
+    async fn repair(&self) -> usize {
+        let unrepairable = AtomicUsize::new(0);
+        let repair = self.store.repair_wrong_fragments(|| _ = unrepairable.fetch_add(1, Relaxed));
+        tokio::time::timeout(Duration::from_secs(60), repair).await.unwrap_err();
+        unrepairable.into_inner()
+    }
+
+    fn has_suspects(&self) -> bool {
+        !self.store.suspect_partitions().is_empty()
+    }
+
     /// Whether the object is lost, and why, for each finding of a deep check.
     async fn findings(&self) -> Vec<(bool, String)> {
         let inspection = self.store.inspect(true, None).await;
@@ -220,6 +257,7 @@ async fn a_healthy_read_asks_only_for_the_fragments_that_hold_its_range() {
     assert_eq!(calls(), 1);
     site.get("o", 0..(BLOCK_SIZE + SIZE) as u64).await.unwrap();
     assert_eq!(calls(), 8);
+    assert!(!site.has_suspects());
     assert_eq!(site.findings().await, []);
 }
 
@@ -263,16 +301,96 @@ async fn too_many_wrong_fragments_fail_reads_and_moves_and_are_kept() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_wrong_fragments_of_a_block_are_deleted_after_a_read_has_found_one() {
+    let site = Site::new().await;
+    site.put_with("other", content(2, SIZE), None, NewObject::default()).await;
+    site.put("miscomputed").await;
+    site.put("foreign").await;
+    site.miscompute("miscomputed", 0).await;
+    site.miscompute("miscomputed", 5).await;
+    site.plant("foreign", 0, site.read_fragment("other", 0).await).await;
+
+    for (key, wrong) in [("miscomputed", &[0, 5][..]), ("foreign", &[0])] {
+        assert_eq!(site.get(key, 0..9).await.unwrap(), body().slice(..9));
+        assert!(site.has_suspects());
+
+        assert_eq!(site.repair().await, 0);
+        assert_eq!(site.missing_fragments(key).await, wrong);
+        assert!(!site.has_suspects());
+        site.assert_readable(key).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_block_stays_a_suspect_while_its_repair_needs_a_device_that_is_down() {
+    // The device has the wrong fragment, or one of the last four right ones.
+    for (down, missing) in [(0, &[0][..]), (4, &[0, 5])] {
+        let site = Site::new().await;
+        site.put("o").await;
+        site.miscompute("o", 0).await;
+        if down == 4 {
+            site.lose("o", 5).await;
+        }
+        site.assert_readable("o").await;
+
+        let member = site.member_with("o", down).await;
+        member.is_down.store(true, Relaxed);
+        assert_eq!(site.repair().await, 0);
+        member.is_down.store(false, Relaxed);
+        assert!(site.has_suspects());
+        assert_eq!(site.missing_fragments("o").await, missing[1..]);
+
+        assert_eq!(site.repair().await, 0);
+        assert!(!site.has_suspects());
+        assert_eq!(site.missing_fragments("o").await, missing);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_block_that_a_read_finds_lost_is_kept_and_reported_until_it_is_freed() {
+    let site = Site::new().await;
+    site.put("o").await;
+    for fragment in [1, 4, 5] {
+        site.miscompute("o", fragment).await;
+    }
+    assert_eq!(site.store.inspect(false, None).await.lost, 0);
+    site.get("o", 0..SIZE as u64).await.unwrap_err();
+
+    assert_eq!(site.repair().await, 1);
+    assert!(site.missing_fragments("o").await.is_empty());
+    assert!(site.has_suspects());
+    assert_eq!(site.store.inspect(false, None).await.lost, 1);
+
+    for fragment in 0..6 {
+        site.lose("o", fragment).await;
+    }
+    assert_eq!(site.repair().await, 0);
+    assert!(!site.has_suspects());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_has_no_fragment_deleted_that_no_checksum_proves_wrong() {
+    let site = Site::new().await;
+    site.put_old("o", None, NewObject::default()).await;
+    site.plant("o", 0, FragmentRead::new(content(99, SIZE / 4 + 64), None)).await;
+    site.assert_readable("o").await;
+
+    assert_eq!(site.repair().await, 1);
+    assert!(site.missing_fragments("o").await.is_empty());
+    assert!(site.has_suspects());
+    assert_eq!(site.store.inspect(false, None).await.damaged, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_wrong_source_on_an_old_member_does_not_spoil_a_decoded_block() {
     let site = Site::new().await;
     site.put("o").await;
     site.lose("o", 1).await;
     site.miscompute("o", 4).await;
-    let (holder, _) = site.fragment("o", 4).await;
-    let is_holder = |member: &&Arc<Member>| Arc::as_ptr(member).addr() == Arc::as_ptr(&holder.node).addr();
-    site.members.iter().find(is_holder).unwrap().is_old.store(true, Relaxed);
+    site.member_with("o", 4).await.is_old.store(true, Relaxed);
 
     assert!(site.get("o", 0..SIZE as u64).await.unwrap() == body());
+    assert!(site.has_suspects());
 }
 
 #[tokio::test(start_paused = true)]
@@ -284,6 +402,7 @@ async fn a_block_is_read_and_moved_with_the_code_that_wrote_it() {
         site.set_code(code);
 
         site.assert_readable("o").await;
+        assert!(!site.has_suspects());
         assert_eq!(site.findings().await, []);
         site.assert_moves("o", REPLICATED).await;
     }

@@ -26,17 +26,28 @@ impl Fragments {
         if let Some(stored) = read.stored {
             match stored.checksums {
                 Some(checksums) if checksums.are_of(self.key) => drop(self.checksums.set(checksums)),
-                Some(_) => return Err(NodeError::Corrupt("the fragment belongs to another block".into())),
+                Some(_) => {
+                    self.suspect();
+                    return Err(NodeError::Corrupt("the fragment belongs to another block".into()));
+                }
                 // An earlier release has repaired or received it.
                 None if self.key.data.expects_checksums() => Box::pin(self.find_checksums()).await,
                 None => {}
             }
-            self.check(fragment, stored.len as usize, &stored.digest)?;
+            self.check(fragment, stored.len as usize, &stored.digest).inspect_err(|_| self.suspect())?;
         }
         if self.digests == Digests::Computed {
-            self.check_bytes(fragment, &read.data)?;
+            self.check_bytes(fragment, &read.data).inspect_err(|_| self.suspect())?;
         }
         Ok(read.data)
+    }
+
+    /// Has the block checked and repaired in the background.
+    pub(super) fn suspect(&self) {
+        // Another code fails every check, and says nothing about the fragments. The read is repeated with that code.
+        if !self.has_other_code() {
+            self.faults.suspects.add(&self.owner, self.key, self.len);
+        }
     }
 
     /// Checks the bytes of a whole fragment.

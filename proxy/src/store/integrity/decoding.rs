@@ -1,11 +1,11 @@
 //! Checks that the fragments of a block decode to what was uploaded.
 
 use bytes::Bytes;
-use kodiak_storage_api::{BlockKey, NodeError, Replica};
+use kodiak_storage_api::{BlockKey, NodeError, Note, Replica};
 
 use crate::store::erasure::Fragments;
 
-/// Collects the fragments of one block that a deep check reads.
+/// Collects the fragments of one block that a deep check or the repair of a suspect reads.
 pub(super) struct Decoding {
     block: Fragments,
     /// By fragment.
@@ -33,20 +33,31 @@ impl Decoding {
         Ok(())
     }
 
+    pub(super) fn has_wrong(&self) -> bool {
+        !self.wrong.is_empty()
+    }
+
     pub(super) fn is_consistent(&self) -> bool {
         self.block.are_consistent(&self.found)
     }
 
     /// Makes repair compute the wrong fragments again. Call it only if the others are consistent. Without checksums,
-    /// nothing proves that those are the right ones.
-    pub(super) async fn delete_wrong(&self) {
+    /// nothing proves that those are the right ones, so it deletes nothing and returns false.
+    pub(super) async fn delete_wrong(&self) -> Result<bool, NodeError> {
         if !self.block.has_checksums() {
-            return;
+            return Ok(false);
         }
+        let mut result = Ok(true);
         for (holder, key) in &self.wrong {
-            if let Err(error) = holder.node.delete_blocks(holder.device, vec![*key]).await {
-                tracing::warn!(?key, %error, "failed to delete a wrong fragment");
+            match holder.node.delete_blocks(holder.device, vec![*key]).await {
+                // If the note is lost, the device's next repair pass finds the gap.
+                Ok(()) => drop(holder.node.note(holder.device, Note::CatchUp).await),
+                Err(error) => {
+                    tracing::warn!(?key, %error, "failed to delete a wrong fragment");
+                    result = Err(error);
+                }
             }
         }
+        result
     }
 }

@@ -5,6 +5,7 @@
 
 mod decoding;
 mod object;
+mod suspects;
 
 use std::collections::HashSet;
 
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::versions::{is_version, object_of, parse_version};
 use super::{Store, StoreError};
+pub(super) use suspects::Suspects;
 
 const PAGE: usize = 500;
 /// Objects that are inspected at once.
@@ -84,7 +86,7 @@ struct Inspector<'a> {
 
 impl Store {
     /// Checks every object of the cluster, and sends each finding to `found`. Unless it `reads_data`, it sees only the
-    /// damage that the auditor has found.
+    /// damage that the auditor or a read has found.
     pub async fn inspect(
         &self,
         reads_data: bool,

@@ -33,7 +33,7 @@ enum Condition {
 
 /// What the devices say about the copies of a record or a block.
 #[derive(Default)]
-struct Copies {
+pub(super) struct Copies {
     intact: usize,
     is_damaged: bool,
     failure: Option<NodeError>,
@@ -50,8 +50,12 @@ impl Copies {
         None
     }
 
+    pub(super) fn has_failure(&self) -> bool {
+        self.failure.is_some()
+    }
+
     /// Fails if a device that did not respond could change the answer.
-    fn are_fewer_than(&self, needed: usize) -> Result<bool, NodeError> {
+    pub(super) fn are_fewer_than(&self, needed: usize) -> Result<bool, NodeError> {
         self.failure.clone().filter(|_| self.intact < needed).map_or(Ok(self.intact < needed), Err)
     }
 }
@@ -142,6 +146,7 @@ impl Store {
         reads_data: bool,
         look: Look,
     ) -> Result<Condition, StoreError> {
+        let reads_data = reads_data || self.suspects().contains(key);
         let fragments = self.fragments(path, key, len)?;
         let mut needed = fragments.as_ref().map_or(1, |fragments| fragments.codec.code().data());
         let mut decoding = None;
@@ -155,7 +160,8 @@ impl Store {
         }
         match decoding {
             Some(decoding) if !decoding.is_consistent() => return Ok(Condition::Contradictory),
-            Some(decoding) if look == Look::Second => decoding.delete_wrong().await,
+            // The block is reported as damaged even if that fails.
+            Some(decoding) if look == Look::Second => drop(decoding.delete_wrong().await),
             _ => {}
         }
         Ok(if copies.is_damaged { Condition::Damaged } else { Condition::Intact })
@@ -201,7 +207,7 @@ impl Store {
         Ok((copies, versions.into_iter().max_by_key(|(_, stored)| stored.stamp.ballot)))
     }
 
-    async fn block_copies(
+    pub(super) async fn block_copies(
         &self,
         key: BlockKey,
         needed: usize,
