@@ -19,6 +19,7 @@ use kodiak_storage_node::Node;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use serde_json::json;
 use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
 
 use crate::admin::traffic::History;
 use crate::checkpoint::scheduler::Checkpoints;
@@ -96,6 +97,7 @@ pub async fn serve(listener: Listener, sources: Arc<Sources>) {
     let upkeep = sources.recorder.clone();
     tokio::spawn(async move {
         let mut ticks = tokio::time::interval(UPKEEP);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             upkeep.run_upkeep();

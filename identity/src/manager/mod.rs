@@ -38,6 +38,7 @@ use kodiak_service::db::{Connection, Database, Write, row};
 use kodiak_service::{heartbeat, values};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::MissedTickBehavior;
 
 pub use access::NamedAssignment;
 pub use application_credentials::{NewCredential, end_with_roles};
@@ -154,7 +155,9 @@ impl Identity {
 
     async fn expire_regularly(&self) {
         let mut turns = tokio::time::interval(UPKEEP);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut confirmations = tokio::time::interval(CONFIRMED);
+        confirmations.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = turns.tick() => self.look_after_keys().await,

@@ -27,6 +27,7 @@ use kodiak_service::queue::{Queue, Worker};
 use kodiak_service::vault::Vault;
 use kodiak_service::{Error, Result, values};
 use tokio::sync::{Semaphore, watch};
+use tokio::time::MissedTickBehavior;
 
 pub use cache::Entries;
 pub use data::BARE;
@@ -130,6 +131,7 @@ impl Images {
         };
         let upkeep = async {
             let mut turns = tokio::time::interval(UPKEEP);
+            turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 tokio::select! {
                     _ = stop.changed() => return,

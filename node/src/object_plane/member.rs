@@ -24,6 +24,7 @@ use kodiak_storage_node::{DeviceStatus, FailedDevice, Node, Server, ServerSettin
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::MissedTickBehavior;
 
 use crate::classes::proposed;
 use crate::clock::Timekeeper;
@@ -502,6 +503,7 @@ impl Serving {
     /// Renews the certificate when two thirds of its life are over.
     async fn renew(&self) {
         let mut ticks = tokio::time::interval(RENEWAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let read = NodeCertificate::read(&self.part.credentials.certificate());

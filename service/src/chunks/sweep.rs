@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::replica::ReplicaState;
 use super::store::Unnamed;
@@ -100,6 +100,7 @@ impl Chunks {
     async fn keep_free(&self, mut barrier: Option<BackupBarrier>, swept: &Notify) {
         let mut turns = tokio::time::interval(SWEEP);
         let mut audits = tokio::time::interval_at(Instant::now() + FIRST_AUDIT, AUDIT);
+        audits.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let done = tokio::select! {
                 _ = audits.tick() => self.report_unlisted().await.map(drop),

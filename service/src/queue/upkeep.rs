@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
 
 use super::signals::Signal;
 use super::{LOOK, Queue, SILENCE, TopicStatus, store};
@@ -52,6 +53,7 @@ impl Queue {
 
     async fn look_after(&self) {
         let mut turns = tokio::time::interval(MEASURE);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for turn in (0..TIDY).cycle() {
             turns.tick().await;
             let done = async {

@@ -13,7 +13,7 @@ use kodiak_service::db::{Connection, Record, Select, execute};
 use kodiak_service::{Error, Result, record, values};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, timeout};
 
 use super::{BackupRecord, Volumes};
 use crate::model::{Backup, BackupStatus, Reason};
@@ -91,6 +91,7 @@ impl Volumes {
     /// Puts records into containers and takes them away, until `stop` changes.
     pub(super) async fn keep_records(self, mut stop: watch::Receiver<bool>) {
         let mut turns = tokio::time::interval(TURN);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let looked = async {
                 turns.tick().await;

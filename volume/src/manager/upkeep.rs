@@ -12,7 +12,7 @@ use kodiak_service::queue::Worker;
 use kodiak_service::{Error, Result, values};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{MissedTickBehavior, timeout};
 
 use super::Volumes;
 use crate::drivers::Exports;
@@ -77,6 +77,7 @@ impl Volumes {
         let discard = move |stop| volumes.clone().keep_discarding_logs(stop);
         workers.spawn(run_while(self.runs_backends.subscribe(), stop.clone(), discard));
         let mut turns = tokio::time::interval(TURN);
+        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut strange = HashSet::new();
         for turn in (0..TIDY).cycle() {
             tokio::select! {
