@@ -102,8 +102,10 @@ impl Compute {
             time_limit: Duration::from_secs(settings.server.request_timeout),
         };
         let routes = routes();
-        let document = openapi::document("Compute", &api::versions::SERVED.most.to_string(), routes.table());
-        let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
+        let table = routes.table().to_vec();
+        let document =
+            async move || Json(openapi::document("Compute", &api::versions::SERVED.most.to_string(), &table));
+        let routes = routes.open(Method::GET, "/openapi.json", document);
         let unseen = api::unseen::Unseen { compute: self.clone(), gate: gate.clone() };
         let router = Router::new()
             .fallback_service(routes.into_router(self.clone(), gate))

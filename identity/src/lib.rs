@@ -81,8 +81,9 @@ impl Identity {
             time_limit: Duration::from_secs(settings.server.request_timeout),
         };
         let routes = routes();
-        let document = openapi::document("Identity", "3.14", routes.table());
-        let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
+        let table = routes.table().to_vec();
+        let document = async move || Json(openapi::document("Identity", "3.14", &table));
+        let routes = routes.open(Method::GET, "/openapi.json", document);
         Ok(framed(routes.into_router(self.clone(), gate), frame))
     }
 }

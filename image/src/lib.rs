@@ -84,8 +84,9 @@ impl Images {
             time_limit: Duration::from_secs(settings.server.request_timeout),
         };
         let routes = routes();
-        let document = openapi::document("Image", "2.17", routes.table());
-        let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
+        let table = routes.table().to_vec();
+        let document = async move || Json(openapi::document("Image", "2.17", &table));
+        let routes = routes.open(Method::GET, "/openapi.json", document);
         let unseen = api::Unseen { images: self.clone(), gate: gate.clone() };
         let router = routes
             .into_router(self.clone(), gate)

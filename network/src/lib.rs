@@ -110,8 +110,9 @@ impl Networks {
             time_limit: Duration::from_secs(settings.server.request_timeout),
         };
         let routes = routes();
-        let document = openapi::document("Network", "2.0", routes.table());
-        let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
+        let table = routes.table().to_vec();
+        let document = async move || Json(openapi::document("Network", "2.0", &table));
+        let routes = routes.open(Method::GET, "/openapi.json", document);
         let unseen = api::Unseen { service: self.clone(), gate: gate.clone() };
         let router = routes
             .into_router(self.clone(), gate)

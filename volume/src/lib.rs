@@ -83,8 +83,10 @@ impl Volumes {
             time_limit: Duration::from_secs(settings.server.request_timeout),
         };
         let routes = routes();
-        let document = openapi::document("Volume", &api::call::VERSIONS.most.to_string(), routes.table());
-        let routes = routes.open(Method::GET, "/openapi.json", async move || Json(document.clone()));
+        let table = routes.table().to_vec();
+        let document =
+            async move || Json(openapi::document("Volume", &api::call::VERSIONS.most.to_string(), &table));
+        let routes = routes.open(Method::GET, "/openapi.json", document);
         let unseen = api::unseen::Unseen { volumes: self.clone(), gate: gate.clone() };
         let routes = routes.into_router(self.clone(), gate);
         let routes = routes.layer(middleware::from_fn_with_state(unseen, api::unseen::hide));
