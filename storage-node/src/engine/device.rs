@@ -133,9 +133,9 @@ impl Lasting {
         self.held.adopt(assignments).map_err(|error| {
             NodeError::Unavailable(format!("cannot save the device's partition state: {error}"))
         })?;
-        if let Some(marker) = self.folder.lost_records().filter(|_| assignments.iter().all(|it| !it.alone)) {
+        if assignments.iter().all(|it| !it.alone) {
             // The backfill restores what was lost. The next rings try again after a failure.
-            let _ = self.folder.disk.remove(&marker);
+            let _ = self.folder.unmark_lost_records();
         }
         if self.held.missing().is_empty() {
             return Ok(());

@@ -149,6 +149,12 @@ impl Folder {
             .map(|()| self.has_lost_records.store(true, Ordering::Release))
     }
 
+    /// Reverts [`Folder::mark_lost_records`].
+    pub fn unmark_lost_records(&self) -> io::Result<()> {
+        let Some(marker) = self.lost_records() else { return Ok(()) };
+        self.disk.remove(&marker).map(|()| self.has_lost_records.store(false, Ordering::Release))
+    }
+
     /// Whether the node should look for lost objects.
     pub fn is_unchecked(&self) -> bool {
         self.is_unchecked.load(Ordering::Acquire)

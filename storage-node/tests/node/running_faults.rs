@@ -177,3 +177,17 @@ async fn a_rebuilt_index_reports_a_rotten_last_write_instead_of_its_older_versio
     assert!(matches!(rig.get("a/c/o").await, Err(NodeError::Corrupt(_))));
     assert!(rig.node.needs_check() && rig.node.lost_record_markers().is_empty());
 }
+
+#[tokio::test]
+async fn lost_records_are_not_reported_for_a_device_with_other_replicas() {
+    let folder = tempfile::tempdir().unwrap();
+    Rig::open(settings(folder.path(), 1)).stop();
+    let marker = folder.path().join("d1/lost-records");
+    std::fs::write(&marker, "").unwrap();
+
+    let rig = Rig::open(settings(folder.path(), 1));
+    rig.node.adopt(DeviceIndex(0), &everything()).unwrap();
+
+    assert!(rig.node.lost_record_markers().is_empty());
+    assert!(!marker.exists());
+}
