@@ -77,8 +77,8 @@ pub enum DiskError {
     },
     /// The folder has no identity.
     #[error(
-        "device {device}: {path} has no disk identity file. Is it mounted? If the disk is new, run \
-         `kodiak device replace {device}`"
+        "device {device}: {path} has no disk identity file. Is it mounted? If the disk is elsewhere, correct \
+         storage.devices in kodiak.toml. If the disk is new, run `kodiak device replace {device}`"
     )]
     Missing {
         /// The slot.

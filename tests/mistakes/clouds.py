@@ -23,6 +23,8 @@ from jobs import FIRST_PASS, wait_for_clock, wait_for_jobs
 FIRST_DAY = 4
 #: The size of a block.
 BLOCK = 4 << 20
+#: A node lives for seconds, and would spend a tenth of its CPU time on clearing huge pages.
+SMALL_PAGES = {"MIMALLOC_ALLOW_THP": "0"}
 SETTINGS = {
     # Small files are quick to copy. Compaction runs by the real clock.
     "storage": {"allocate_step": 1 << 16, "compaction_interval": 1},
@@ -97,7 +99,7 @@ class Cloud:
             first_start = []
             if not node.config.exists():
                 first_start = ["--services", "image,volume", "--device", *self._disks_of(node)]
-            node.spawn("up", "--data", node.folder, *first_start, **environment)
+            node.spawn("up", "--data", node.folder, *first_start, **SMALL_PAGES, **environment)
         for node in nodes:
             wait_until(f"{node.name} serves or exits", lambda node=node: not node.is_running or is_serving(node))
 

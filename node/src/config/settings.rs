@@ -317,7 +317,12 @@ impl Settings {
         {
             bail!("this node is waiting to join its cluster: {reason}");
         }
-        Layers::read(path)?.settings()?.resolve(path.parent().unwrap_or(Path::new(".")))
+        let layers = Layers::read(path)?;
+        let settings = layers.settings();
+        if settings.is_err() && layers.table().is_empty() {
+            bail!("{} has no settings. Put the file back, or run `kodiak recovery restore`", path.display());
+        }
+        settings?.resolve(path.parent().unwrap_or(Path::new(".")))
     }
 
     /// Makes relative paths start at `folder`, and checks the result.
