@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 from database_clouds import IMAGE, add_image, read_image, refusal, set_url, sqlite, user_names
 from nodes import Api, psql, wait_until
+from stores import findings
 
 EMPTY = "this cloud has had a database"
 
@@ -35,6 +36,27 @@ def test_after_a_clean_stop_the_database_file_has_every_commit(new_node):
         node.stop()
         shutil.copy(node.folder / "control.db", node.folder / "copy.db")
     assert sqlite(node, "SELECT id FROM images", file="copy.db") == [(image,)]
+
+
+def test_a_damaged_database_is_reported_and_restored(new_node):
+    node = new_node().up()
+    image = add_image(node)
+    stop_with_backup(node)
+    [(page,)] = sqlite(node, "SELECT rootpage FROM sqlite_master WHERE name = 'images'")
+    [(size,)] = sqlite(node, "PRAGMA page_size")
+    with (node.folder / "control.db").open("r+b") as file:
+        file.seek((page - 1) * size)
+        file.write(b"\xff")
+
+    node.up()
+    message = wait_until("status reports it", lambda: findings(node).get("database-damaged"))
+    assert "control.db" in message and "kodiak identity restore" in message
+
+    node.stop()
+    node.cli("identity", "restore")
+    node.up()
+    assert read_image(node, image) == IMAGE
+    assert "database-damaged" not in findings(node)
 
 
 def test_a_missing_database_is_noticed_and_restored(new_node):

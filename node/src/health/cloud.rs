@@ -37,6 +37,14 @@ impl CloudSource {
     /// Covers the services of other nodes too, so that a node that is down hides nothing.
     pub(super) async fn read(&self, settings: &Settings) -> Result<Cloud> {
         let mut cloud = Cloud::default();
+        if self.database.is_damaged() {
+            cloud.own.push(Code::DATABASE_DAMAGED.finding(format!(
+                "{} is damaged and cannot be backed up. Stop the node and run `kodiak identity restore`",
+                settings.database.file.display()
+            )));
+            return Ok(cloud);
+        }
+
         let has_replica = self.volumes.as_ref().is_some_and(Volumes::has_database_replica);
         let is_database_local = settings.database.url.is_none() && !has_replica;
         let mut enable = "Add the volume service with `kodiak enable volume`. ";

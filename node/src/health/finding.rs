@@ -66,6 +66,7 @@ codes! {
     OBJECTS_DAMAGED = "objects-damaged", Degraded;
     CLOCK_WRONG = "clock-wrong", Degraded;
     CONTROL_PLANE_DOWN = "control-plane-down", Degraded;
+    DATABASE_DAMAGED = "database-damaged", Degraded;
     BACKEND_DOWN = "backend-down", Degraded;
     SETTINGS_DIFFER = "settings-differ", Degraded;
     SETTINGS_NOT_APPLIED = "settings-not-applied", Degraded;

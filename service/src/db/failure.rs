@@ -85,3 +85,9 @@ pub(super) fn explain_pooler(error: sqlx::Error) -> sqlx::Error {
 fn has_code(error: &sqlx::Error, code: &str) -> bool {
     error.as_database_error().is_some_and(|error| error.code().as_deref() == Some(code))
 }
+
+/// Whether SQLite has reported `SQLITE_CORRUPT` or `SQLITE_NOTADB`. An extended code has the primary one in its low byte.
+pub(super) fn is_sqlite_damage(error: &sqlx::Error) -> bool {
+    let code = error.as_database_error().and_then(|error| error.code()?.parse::<u32>().ok());
+    code.is_some_and(|code| matches!(code & 0xff, 11 | 26))
+}

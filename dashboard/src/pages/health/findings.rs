@@ -30,6 +30,7 @@ const TITLES: &[(&str, Text)] = &[
     ("objects-damaged", t("Copies are damaged")),
     ("clock-wrong", t("A clock is wrong")),
     ("control-plane-down", t("The control plane is down")),
+    ("database-damaged", t("The database is damaged")),
     ("backend-down", t("A volume backend is down")),
     ("settings-differ", t("Nodes have different settings")),
     ("role-missing", t("No node has a required role")),
