@@ -102,7 +102,7 @@ pub enum DiskError {
     /// The disk is of another cluster.
     #[error(
         "device {device}: the disk at {path} belongs to cluster {found}, but this node belongs to {own}. \
-         Mount the correct disk, or restore the placement.key and configuration that this one was written \
+         Mount the correct disk, or restore the placement.key and kodiak.toml that this one was written \
          with. It may hold the only copy of that data. If this node's disk is gone, mount an empty one for \
          `kodiak device replace {device}`"
     )]
@@ -175,8 +175,8 @@ pub enum DiskError {
     },
     /// The slot was never set up.
     #[error(
-        "device {device} is configured but not initialized: remove it from the configuration and run \
-         `kodiak device add`"
+        "device {device} is configured but not initialized: correct its name in storage.devices in kodiak.toml. \
+         If it is new, remove it there and run `kodiak device add`"
     )]
     Unknown {
         /// The slot.

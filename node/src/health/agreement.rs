@@ -109,7 +109,8 @@ pub fn differences(nodes: &BTreeMap<String, Facts>) -> Vec<Finding> {
         let mut groups: Vec<String> = groups.values().map(|nodes| nodes.join(", ")).collect();
         groups.sort();
         findings.push(Code::SETTINGS_DIFFER.finding(format!(
-            "Nodes disagree on {name}: one value on {}. Make them the same.",
+            "Nodes disagree on {name}: one value on {}. Correct kodiak.toml, or the file that it names, so that they \
+             are the same.",
             groups.join("; another on ")
         )));
     }

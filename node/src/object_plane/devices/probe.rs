@@ -53,7 +53,7 @@ pub(crate) fn require_unused(slots: &[Slot]) -> Result<()> {
     match slots.iter().find(|slot| is_in_use(&slot.path)) {
         Some(Slot { device, path }) => bail!(
             "device {device} is in use by another process. Stop the node that uses {}, or correct storage.devices in \
-             kodiak.toml",
+             kodiak.toml. If the data directory is a copy of that node's, put this node's own back",
             path.display()
         ),
         None => Ok(()),
