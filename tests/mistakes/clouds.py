@@ -89,8 +89,10 @@ class Cloud:
             self.load_database(history.current.database)
             yield copy.deepcopy(history.contents)
 
-    def clients(self, node: Node, timeout: float) -> Clients:
-        return Clients(node, self.own.credentials, self.clock, timeout)
+    def clients(self, node: Node, timeout: float, *, with_its_keys: bool = False) -> Clients:
+        """`with_its_keys` takes the keys for S3 and Swift from the node's present configuration."""
+        keys = {api: node.endpoints()[api] for api in ("s3", "swift") if with_its_keys}
+        return Clients(node, self.own.credentials | keys, self.clock, timeout)
 
     def start(self, nodes: list[Node], environment: dict[str, str]) -> None:
         """Waits until each node either serves or has exited."""

@@ -9,6 +9,8 @@ from pathlib import Path
 from clouds import Cloud, Cluster, Snapshot, copy_database
 from framework import Node, run
 
+MATCHES_NOTHING = "(?!)"
+
 
 class Mistake:
     """The base class changes nothing."""
@@ -25,7 +27,11 @@ class Mistake:
 
     def subject(self) -> str:
         """A regular expression for the name of what is wrong, which a message must contain."""
-        return ""
+        return MATCHES_NOTHING
+
+    def may_change_keys(self) -> bool:
+        """Whether it replaces the users in kodiak.toml. That is how an operator changes keys."""
+        return False
 
 
 @dataclass
@@ -67,6 +73,9 @@ class WrongFile(Mistake):
         top = self.path.parts[0]
         # An operator repairs or replaces a disk as a whole.
         return re.escape(self.path.name) if top == "data" else rf"\b{top}\b"
+
+    def may_change_keys(self) -> bool:
+        return self.path == Path("data/kodiak.toml")
 
 
 @dataclass

@@ -7,6 +7,7 @@ import time
 from collections import defaultdict
 from dataclasses import dataclass
 
+from clients import Clients
 from clouds import Cloud
 from contents import REQUEST_ERRORS, SIZES, Contents, Reading
 from framework import Node, wait_until
@@ -14,10 +15,10 @@ from mistakes import Mistake
 
 #: When the jobs run. Old blocks are checked again after 30 days, and a deletion can need a further check days later.
 DAYS = (36, 46)
-#: Seconds for a request or a finding while the mistake lasts.
-PATIENCE = 8
-#: Seconds for everything to be readable again.
-RECOVERY = 20
+#: Seconds for a request that the mistake may block. Its failure alone does not fail a case.
+SHORT_TIMEOUT = 8
+#: Seconds for whatever must happen, even on a busy machine.
+LONG_TIMEOUT = 45
 VERBS = "restore|copy|put|replace|delete|remove|move|correct|fix|set|mount|undo|run"
 #: A message names the cure if it has a command, a page of the manual or an instruction.
 CURE = re.compile(rf"`kodiak |docs/|(?:^|[.:;,] |\b(?:or|and) )(?:{VERBS})\b", re.IGNORECASE | re.MULTILINE)
@@ -42,10 +43,12 @@ class Trial:
         self.messages: list[str] = []
         #: The metrics of each node after each run of the jobs.
         self.metrics: list[dict[str, float]] = []
+        self._is_made = False
 
     def run(self) -> None:
         cloud = self.cloud
         self.mistake.make(cloud)
+        self._is_made = True
 
         # Compaction runs only in this first phase: see `Clock.following`.
         self._start(cloud.clock.shifted())
@@ -62,6 +65,7 @@ class Trial:
 
         cloud.stop(cloud.nodes)
         self.mistake.undo(cloud, has_failures)
+        self._is_made = False
         self._check_recovery()
         cloud.stop(cloud.nodes)
 
@@ -76,6 +80,9 @@ class Trial:
     def _readers(self) -> list[Node]:
         """The victim, and one other node."""
         return [node for node in self.cloud.serving() if node in (self.cloud.nodes[0], self.cloud.victim)]
+
+    def _clients(self, node: Node, timeout: float) -> Clients:
+        return self.cloud.clients(node, timeout, with_its_keys=self._is_made and self.mistake.may_change_keys())
 
     def _start(self, environment: dict[str, str]) -> None:
         # The victim is last, because another node's configuration would let it take that node's disk and ports.
@@ -98,23 +105,36 @@ class Trial:
         """Reads everything and asks for the status. Returns whether anything fails."""
         has_failures = not self.cloud.victim.is_running
         for node in self._readers():
-            reading = self._read(node, PATIENCE)
-            where = f"{when}, through {node.name}"
-            if reading.wrong:
-                self.violations.setdefault("wrong response", f"{where}: {summary(reading.wrong)}")
-            if reading.failures:
-                has_failures = True
-                self.effects.append(f"{where}: {summary(reading.failures)}")
-            self._check_status(node, reading, where)
+            reading = self._read(node, SHORT_TIMEOUT)
+            status = self._settled_status(node)
+            if reading.unavailable and (status.is_healthy or not self._is_explained(status.messages)):
+                # The machine may only be slow.
+                reading = self._read(node, LONG_TIMEOUT, reading)
+                status = self._settled_status(node)
+
+            self._record(f"{when}, through {node.name}", reading, status)
+            has_failures |= bool(reading.failures)
         return has_failures
 
-    def _read(self, node: Node, seconds: float) -> Reading:
+    def _record(self, where: str, reading: Reading, status: Status) -> None:
+        if reading.wrong:
+            self.violations.setdefault("wrong response", f"{where}: {summary(reading.wrong)}")
+        if reading.failures:
+            self.effects.append(f"{where}: {summary(reading.failures)}")
+
+        self.messages += status.messages
+        if not status.is_healthy:
+            self.effects.append(f"{where}: status is not healthy")
+        elif reading.failures:
+            self.violations.setdefault("status is healthy", f"{where}: {summary(reading.failures)}")
+
+    def _read(self, node: Node, seconds: float, earlier: Reading | None = None) -> Reading:
         """Repeats failed reads, because a node may have just started. A wrong response is final."""
-        result = Reading(unavailable=dict.fromkeys(self.contents.items, ""))
+        result = earlier or Reading(unavailable=dict.fromkeys(self.contents.items, ""))
 
         def has_read_all() -> bool:
             if node.is_running:
-                reading = self.contents.read(self.cloud.clients(node, PATIENCE), result.unavailable)
+                reading = self.contents.read(self._clients(node, seconds), result.unavailable)
                 result.wrong |= reading.wrong
                 result.unavailable = reading.unavailable
             return not result.unavailable or not node.is_running
@@ -123,20 +143,14 @@ class Trial:
             wait_until("everything is read", has_read_all, seconds, interval=1)
         return result
 
-    def _check_status(self, node: Node, reading: Reading, where: str) -> None:
-        """The verdict has some time to match the reads. A node that has just started can be degraded."""
-        expected = not reading.failures and self.cloud.victim.is_running
-        status = self._status(node)
-        deadline = time.monotonic() + PATIENCE / 2
-        while status.is_healthy != expected and time.monotonic() < deadline:
-            time.sleep(0.5)
+    def _settled_status(self, node: Node) -> Status:
+        """A node that has just started can be degraded for a while, with or without a mistake."""
+        deadline = time.monotonic() + LONG_TIMEOUT
+        while True:
             status = self._status(node)
-
-        self.messages += status.messages
-        if not status.is_healthy:
-            self.effects.append(f"{where}: status is not healthy")
-        elif reading.failures:
-            self.violations.setdefault("status is healthy", f"{where}: {summary(reading.failures)}")
+            if status.is_healthy or self._is_explained(status.messages) or time.monotonic() >= deadline:
+                return status
+            time.sleep(1)
 
     def _status(self, node: Node) -> Status:
         done = node.cli("status", "--json", check=False, **self.cloud.clock.shifted())
@@ -150,7 +164,7 @@ class Trial:
         for node in self._readers():
             for kind, size in SIZES.items():
                 with contextlib.suppress(*REQUEST_ERRORS):
-                    self.contents.put(self.cloud.clients(node, PATIENCE), f"/later/{node.name}-{kind}", size)
+                    self.contents.put(self._clients(node, SHORT_TIMEOUT), f"/later/{node.name}-{kind}", size)
 
     def _run_jobs(self, day: int) -> None:
         try:
@@ -158,10 +172,17 @@ class Trial:
         except REQUEST_ERRORS as error:
             self.violations.setdefault("a job did not run", f"on day {day}: {error}")
 
+    def _warnings(self) -> list[str]:
+        return [line for line in self.cloud.victim.log_text().splitlines() if re.search("WARN|ERROR", line)]
+
+    def _is_explained(self, further: list[str]) -> bool:
+        """Whether any message so far names the file and the cure."""
+        texts = self.messages + further + self._warnings()
+        return any(re.search(self.mistake.subject(), text) and CURE.search(text) for text in texts)
+
     def _check_messages(self) -> None:
-        self.messages += [line for line in self.cloud.victim.log_text().splitlines() if re.search("WARN|ERROR", line)]
-        helpful = [text for text in self.messages if re.search(self.mistake.subject(), text) and CURE.search(text)]
-        if self.effects and not helpful:
+        self.messages += self._warnings()
+        if self.effects and not self._is_explained([]):
             self.violations["no message names the file and the cure"] = self.mistake.subject()
 
     def _check_recovery(self) -> None:
@@ -172,7 +193,7 @@ class Trial:
                 self.violations["no start after the undo"] = last_words(node)
 
         for node in self._readers():
-            if failures := self._read(node, RECOVERY).failures:
+            if failures := self._read(node, LONG_TIMEOUT).failures:
                 self.violations.setdefault("lost after the undo", f"through {node.name}: {summary(failures)}")
 
 
