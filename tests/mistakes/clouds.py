@@ -23,6 +23,8 @@ from jobs import FIRST_PASS, wait_for_clock, wait_for_jobs
 FIRST_DAY = 4
 #: The size of a block.
 BLOCK = 4 << 20
+#: A node lives for seconds, and would spend a tenth of its CPU time on clearing huge pages.
+SMALL_PAGES = {"MIMALLOC_ALLOW_THP": "0"}
 SETTINGS = {
     # Small files are quick to copy. Compaction runs by the real clock.
     "storage": {"allocate_step": 1 << 16, "compaction_interval": 1},
@@ -87,8 +89,10 @@ class Cloud:
             self.load_database(history.current.database)
             yield copy.deepcopy(history.contents)
 
-    def clients(self, node: Node, timeout: float) -> Clients:
-        return Clients(node, self.own.credentials, self.clock, timeout)
+    def clients(self, node: Node, timeout: float, *, with_its_keys: bool = False) -> Clients:
+        """`with_its_keys` takes the keys for S3 and Swift from the node's present configuration."""
+        keys = {api: node.endpoints()[api] for api in ("s3", "swift") if with_its_keys}
+        return Clients(node, self.own.credentials | keys, self.clock, timeout)
 
     def start(self, nodes: list[Node], environment: dict[str, str]) -> None:
         """Waits until each node either serves or has exited."""
@@ -97,7 +101,7 @@ class Cloud:
             first_start = []
             if not node.config.exists():
                 first_start = ["--services", "image,volume", "--device", *self._disks_of(node)]
-            node.spawn("up", "--data", node.folder, *first_start, **environment)
+            node.spawn("up", "--data", node.folder, *first_start, **SMALL_PAGES, **environment)
         for node in nodes:
             wait_until(f"{node.name} serves or exits", lambda node=node: not node.is_running or is_serving(node))
 
