@@ -1,5 +1,6 @@
 """A standalone node refuses policies in kodiak.toml that would misread its objects."""
 
+import re
 import shutil
 
 import pytest
@@ -81,3 +82,28 @@ def test_a_policy_keeps_its_position_while_it_holds_objects(new_node):
     node.stop()
     node.config.write_text(one_policy)
     assert "renamed" not in node.up().cli("cluster", "policy", "list").stdout
+
+
+@pytest.mark.long
+def test_a_policy_cannot_take_the_ring_of_another(new_node):
+    node = new_node().up("--services", "none", "--devices", 3, "--erasure", "2+1")
+    node.cli("cluster", "policy", "add", "second", "--replicas", 3)
+    ledger = Ledger(node, seed=1)
+    ledger.write(node)
+    node.stop()
+    original = node.config.read_text()
+
+    node.config.write_text(re.sub(r"object-([01])\.ring", lambda found: f"object-{1 - int(found[1])}.ring", original))
+    assert "is the ring of second" in kodiak("config", "check", node.config, check=False).stderr
+    assert "is the ring of second" in refusal(node)
+
+    # Without their record, the disks cannot tell. The fragments are then found in their other positions.
+    for record in node.folder.glob("d*/node-state"):
+        record.unlink()
+    assert ledger.unreadable(node.up()) == {}
+    ledger.write(node)
+    node.stop()
+    node.config.write_text(original)
+    for record in node.folder.glob("d*/node-state"):
+        record.unlink()
+    assert ledger.unreadable(node.up()) == {}

@@ -12,7 +12,8 @@ KUBERNETES = {"KODIAK_PORT": "tcp://127.0.0.1:9000", "KODIAK_SERVICE_HOST": "127
 
 
 def findings(node):
-    return {it["code"]: it["message"] for it in json.loads(node.cli("status", "--json", check=False).stdout)["findings"]}
+    status = json.loads(node.cli("status", "--json", check=False).stdout)
+    return {it["code"]: it["message"] for it in status["findings"]}
 
 
 def test_a_variable_with_one_underscore_stops_only_a_first_start(new_node):
@@ -59,9 +60,9 @@ def test_a_trace_names_the_key_of_a_refused_request_but_no_secret(new_node):
 def test_names_cannot_control_the_terminal(new_node):
     node = new_node().up(*STORE_ONLY)
     node.swift()("PUT", "/%1B%5B2J%0Agone%E2%80%AE")
-    tags = [{"Key": "a", "Value": "b\u202e\U000e0041"}]
-    node.s3().create_bucket(Bucket="tagged")
-    node.s3().put_bucket_tagging(Bucket="tagged", Tagging={"TagSet": tags})
+    rule = {"ID": "a", "Status": "Enabled", "Filter": {"Prefix": "b\u202e\U000e0041"}, "Expiration": {"Days": 1}}
+    node.s3().create_bucket(Bucket="logs")
+    node.s3().put_bucket_lifecycle_configuration(Bucket="logs", LifecycleConfiguration={"Rules": [rule]})
 
     assert len(node.cli("bucket", "list").stdout.splitlines()) == 2
     for command in ("bucket list", "bucket list --json", "audit", "export", "usage"):

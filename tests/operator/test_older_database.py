@@ -94,6 +94,48 @@ def test_an_older_file_is_refused_until_it_is_adopted(new_node, root):
 
 
 @pytest.mark.long
+def test_an_older_file_that_overwrites_the_running_one_is_noticed(new_node, new_database, root):
+    node = new_node().up("--services", "image")
+    token = node.admin_token()
+    node.stop()
+    older = shutil.copyfile(node.folder / "control.db", root / "older.db")
+    image = add_image(node.up())
+    node.stop()
+    newer = shutil.copyfile(node.folder / "control.db", root / "newer.db")
+
+    def generation(file):
+        """That of the file alone, without its log."""
+        with contextlib.closing(sqlite3.connect(f"file:{file}?immutable=1", uri=True)) as connection:
+            return connection.execute("SELECT number FROM generation").fetchone()
+
+    node.up()
+    wait_until("a checkpoint", lambda: generation(node.folder / "control.db") > generation(newer))
+    shutil.copyfile(older, node.folder / "control.db")
+    assert_refused(node, token)
+    node.stop()
+    put_back(node, older)
+    assert "older copy" in node.cli("database", "migrate", "--to", new_database(), check=False).stderr
+
+    put_back(node, newer)
+    assert read_image(node.up(), image) == IMAGE
+
+
+@pytest.mark.long
+def test_a_second_restore_keeps_the_current_database(new_node):
+    node = new_node().up("--services", "image")
+    wait_until("a backup", lambda: "kodiak_state_copied_seconds" in node.health("/metrics").text)
+    image = add_image(node)
+    node.stop()
+
+    assert "are not in this backup" in node.cli("identity", "restore").stderr
+    assert "control.db.replaced.1" in node.cli("identity", "restore").stderr
+
+    (node.folder / "control.db.replaced.1").rename(node.folder / "control.db")
+    node.cli("database", "adopt")
+    assert read_image(node.up(), image) == IMAGE
+
+
+@pytest.mark.long
 def test_an_older_dump_is_refused_by_running_and_starting_members(new_node, new_database):
     url = new_database()
     first = new_node().init("--database", url).up()

@@ -55,3 +55,21 @@ def test_a_wrong_root_key_stops_only_encrypted_objects(new_node, root):
 
     assert "wrong-root-key" not in findings(node)
     assert read(node, "secret") == b"hidden"
+
+
+@pytest.mark.long
+def test_one_key_is_put_back_from_the_kit(new_node, root):
+    node = new_node().up()
+    passphrase = {"KODIAK_PASSPHRASE": "long enough"}
+    node.cli("recovery", "create", root / "kit", **passphrase)
+    node.stop()
+    key = node.folder / "identity.key"
+    key.write_text("ab" * 32)
+    assert "kodiak recovery extract" in node.up().endpoints()["control_plane"]
+
+    node.cli("recovery", "extract", root / "kit", "--to", root / "keys", **passphrase)
+    assert all(file.stat().st_mode & 0o077 == 0 for file in [root / "keys", *(root / "keys").rglob("*")])
+    key.write_bytes((root / "keys" / "identity.key").read_bytes())
+    assert node.restart().admin_token()
+    refused = node.cli("recovery", "extract", root / "kit", "--to", node.folder, check=False, **passphrase)
+    assert "already exists" in refused.stderr

@@ -16,7 +16,7 @@ pub enum RepairError {
     /// The cluster's CA cannot sign.
     #[error(
         "ca.pem or ca.key in {folder} is missing, damaged or another cluster's ({problem}). Copy both files from \
-         another node of the cluster, or run `kodiak recovery restore`"
+         another node of the cluster, or take them from the recovery kit with `kodiak recovery extract`"
     )]
     Authority {
         /// The member's folder.
@@ -26,8 +26,8 @@ pub enum RepairError {
     },
     /// The node's private key is not the one in the cluster map.
     #[error(
-        "{0} is missing, damaged or another node's. Put this node's file back, or run `kodiak recovery restore` \
-         with its recovery kit"
+        "{0} is missing, damaged or another node's. Put this node's file back, or take it from its recovery kit \
+         with `kodiak recovery extract`"
     )]
     NodeKey(PathBuf),
     /// A file cannot be written.

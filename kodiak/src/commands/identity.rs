@@ -87,6 +87,7 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
         folder.display()
     );
     let place = (&settings, folder);
+    let had_database = settings.database.file.exists();
     let restored = match from {
         Some(name) => operator::runtime()?
             .block_on(async { backup::restore(Backups::elsewhere(&name, &settings)?, place, copy).await }),
@@ -94,10 +95,14 @@ fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<
             backup::restore(Backups::own(store, &settings)?, place, copy).await
         }),
     }?;
-    say!(
-        "Restored backup {restored}. The previous database is in {}.replaced.",
-        settings.database.file.display()
-    );
+    if had_database {
+        say!(
+            "Restored backup {restored}. The previous database is in {}.replaced.",
+            settings.database.file.display()
+        );
+    } else {
+        say!("Restored backup {restored}.");
+    }
     mark_empty_backends(&settings)?;
     lost_disks::report(&settings)
 }

@@ -36,6 +36,17 @@ Run it as the user who runs Kodiak and owns the disks' files. The old data direc
         #[arg(required = true)]
         disks: Vec<PathBuf>,
     },
+    /// Write the files of a kit to a new directory, to put a single lost or damaged key back.
+    #[command(after_help = "Example: kodiak recovery extract n1.kit --to n1-keys
+
+The files are not encrypted. Copy the one that you need, and delete the directory.")]
+    Extract {
+        #[command(flatten)]
+        options: Options,
+        /// A directory that does not exist yet.
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+    },
 }
 
 /// A kit and a data directory.
@@ -96,6 +107,7 @@ pub fn run(command: RecoveryCommand) -> Result<()> {
     match command {
         RecoveryCommand::Create(options) => create(&options),
         RecoveryCommand::Restore { options, disks } => restore(&options, &disks),
+        RecoveryCommand::Extract { options, to } => extract(&options, &to),
     }
 }
 
@@ -120,6 +132,21 @@ fn create(options: &Options) -> Result<()> {
         complain(format_args!("Warning: {NO_BACKUPS}"));
     }
     say!("Wrote {file}. Keep it and its passphrase away from this machine.");
+    Ok(())
+}
+
+fn extract(options: &Options, folder: &Path) -> Result<()> {
+    ensure!(!folder.exists(), "{} already exists: choose a new directory", folder.display());
+    let kit = options.load()?;
+    // Under its own name, the configuration would make the directory look like a node's.
+    let configuration = (PathBuf::from(format!("{}.saved", data::CONFIG)), kit.configuration.into_bytes());
+    data::make_folder(folder)?;
+    for (name, content) in kit.files.into_iter().chain([configuration]) {
+        let file = folder.join(name);
+        data::make_folder(file.parent().unwrap_or(folder))?;
+        data::write_secret(&file, &content)?;
+        say!("{}", file.display());
+    }
     Ok(())
 }
 

@@ -29,6 +29,7 @@ use crate::config::settings::Settings;
 use crate::control_plane::binding::{NodeRecord, generation};
 use crate::control_plane::objects::Inside;
 use crate::control_plane::{identity, migration};
+use crate::output::complain;
 use changes::{Position, Segments};
 pub use schedule::{State, is_enabled};
 
@@ -320,6 +321,9 @@ async fn digest(file: &mut File) -> std::io::Result<String> {
 
 /// Puts a new file in the place of the database, which stays beside it as `….replaced`. On stable storage when this returns.
 async fn replace(file: &Path, new: &Path) -> Result<()> {
+    if try_exists(file).await? {
+        keep_replaced(file).await?;
+    }
     // The log of the old file must not be taken for one of the new one.
     for part in ["", "-wal", "-shm"] {
         let old = with_end(file, part);
@@ -329,6 +333,23 @@ async fn replace(file: &Path, new: &Path) -> Result<()> {
     }
     rename(new, file).await?;
     Ok(File::open(file.parent().unwrap_or(Path::new("."))).await?.sync_all().await?)
+}
+
+/// Renames what an earlier restore has replaced to `….replaced.N`. It may be the only current database.
+async fn keep_replaced(file: &Path) -> Result<()> {
+    let replaced = beside(file, "replaced");
+    if !try_exists(&replaced).await? {
+        return Ok(());
+    }
+    let mut numbered = (1..u32::MAX).map(|number| beside(&replaced, &number.to_string()));
+    let kept = numbered.find(|name| !name.exists()).context("too many replaced databases")?;
+    for part in ["-wal", "-shm", ""] {
+        if try_exists(with_end(&replaced, part)).await? {
+            rename(with_end(&replaced, part), with_end(&kept, part)).await?;
+        }
+    }
+    complain(format_args!("The database that an earlier restore replaced is now {}.", kept.display()));
+    Ok(())
 }
 
 /// `control.db.replaced`
@@ -393,6 +414,12 @@ pub async fn restore(
         data::write_secret(&folder.join(identity::OPENRC), openrc.as_bytes())?;
     }
     replace(&settings.database.file, &restored.database.file).await?;
+    if !is_current {
+        complain(format_args!(
+            "Warning: the changes since {chosen} are not in this backup. If you have a newer database, put that in \
+             place and run `kodiak database adopt`."
+        ));
+    }
     Ok(if is_current { format!("{chosen} and the changes since then") } else { chosen.clone() })
 }
 

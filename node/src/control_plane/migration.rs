@@ -68,6 +68,15 @@ impl Migration<'_> {
         }
         // A URL from a drop-in file or variable stays there.
         let new_config = settings.database.url.is_none().then(|| with_url(config, url)).transpose()?;
+        let mut sqlite = settings.clone();
+        sqlite.database.url = None;
+        // Any other error is explained below.
+        if let Err(error) = binding::history::compare_with_node(&sqlite).await
+            && error.is::<binding::OlderCopy>()
+            && !retired_file(settings).exists()
+        {
+            return Err(error);
+        }
         let mut source =
             Source::open(file).await.with_context(|| format!("cannot open {}", file.display()))?;
         self.check(&source).await?;

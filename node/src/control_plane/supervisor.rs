@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kodiak_service::context::Verifier;
-use kodiak_service::db::{Database, DatabaseSettings, row};
+use kodiak_service::db::{Database, DatabaseSettings, DbError, row};
 use kodiak_service::values;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -49,7 +49,8 @@ pub struct Supervisor<'a> {
     endpoints: RefCell<Endpoints>,
     compute: OnceCell<kodiak_compute::Compute>,
     volumes: RefCell<Option<kodiak_volume::Volumes>>,
-    /// Whether the last attempt has failed on the master key or an older database. Neither stops the object store.
+    /// Whether the last attempt has failed on the master key, an older database or a full disk. The object store
+    /// still starts.
     is_failure_contained: Cell<bool>,
 }
 
@@ -110,7 +111,7 @@ impl<'a> Supervisor<'a> {
     /// Waits until the control plane runs and has exported the attached volumes, or is known to be unavailable.
     ///
     /// # Errors
-    /// When it has failed with a permanent error, other than a wrong master key or an older database.
+    /// When it has failed with a permanent error, other than a wrong master key, an older database or a full disk.
     pub async fn first_attempt(&self) -> Result<()> {
         if let State::Failed(reason) = self.state_where(|state| *state != State::Starting).await
             && !self.is_failure_contained.get()
@@ -266,7 +267,7 @@ impl<'a> Supervisor<'a> {
 
     /// Records a failed attempt, and returns the pause before the next one.
     fn report(&self, error: &anyhow::Error) -> Duration {
-        self.is_failure_contained.set(error.is::<WrongKey>() || error.is::<OlderCopy>());
+        self.is_failure_contained.set(error.is::<WrongKey>() || error.is::<OlderCopy>() || is_full(error));
         let state = State::after(error);
         let pause = if matches!(state, State::Failed(_)) { FAILURE_PAUSE } else { RETRY_PAUSE };
         self.set(state);
@@ -291,6 +292,14 @@ impl<'a> Supervisor<'a> {
         // The sender is in `self`, so the channel cannot close.
         self.state.subscribe().wait_for(wanted).await.map_or(State::Off, |state| state.clone())
     }
+}
+
+fn is_full(error: &anyhow::Error) -> bool {
+    const SQLITE_FULL: &str = "13";
+    error.chain().any(|cause| match cause.downcast_ref() {
+        Some(DbError::Database(error)) => error.code().is_some_and(|code| code == SQLITE_FULL),
+        _ => matches!(cause.downcast_ref(), Some(kodiak_service::Error::Full(_))),
+    })
 }
 
 async fn check(probe: &Database) -> State {

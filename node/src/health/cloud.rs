@@ -95,14 +95,7 @@ impl CloudSource {
         }
 
         if is_database_local {
-            let is_member = settings.cluster.folder.is_some();
-            if self.has_rows("volume_objects", "SELECT disk FROM volume_objects LIMIT 1").await?
-                || is_member && self.has_rows("chunks", "SELECT id FROM chunks LIMIT 1").await?
-            {
-                let loss = if is_member { "volumes and images" } else { "recent changes to volumes" };
-                let message = format!("{loss} would be lost with the SQLite database in its data directory");
-                cloud.own.push(Code::LOCAL_STATE.finding(message));
-            }
+            cloud.own.extend(self.local_state(settings).await?);
         }
 
         if let Some(volumes) = &self.volumes {
@@ -113,6 +106,16 @@ impl CloudSource {
             }
         }
         Ok(cloud)
+    }
+
+    /// What depends on an SQLite database that has no replica.
+    async fn local_state(&self, settings: &Settings) -> Result<Option<Finding>> {
+        let is_member = settings.cluster.folder.is_some();
+        let is_at_risk = self.has_rows("volume_objects", "SELECT disk FROM volume_objects LIMIT 1").await?
+            || is_member && self.has_rows("chunks", "SELECT id FROM chunks LIMIT 1").await?;
+        let loss = if is_member { "volumes and images" } else { "recent changes to volumes" };
+        let message = format!("{loss} would be lost with the SQLite database in its data directory");
+        Ok(is_at_risk.then(|| Code::LOCAL_STATE.finding(message)))
     }
 
     async fn has_rows(&self, table: &str, sql: &'static str) -> Result<bool> {

@@ -13,7 +13,7 @@ use crate::object_plane::{member, verify};
 
 /// What to do about a key that is missing, damaged or wrong, and that all members share.
 pub(crate) const CURE: &str = "Put the original file back, copy it from another node of the cluster, correct its path in \
-                               kodiak.toml, or run `kodiak recovery restore`";
+                               kodiak.toml, or take it from the recovery kit with `kodiak recovery extract`";
 
 /// Reads the rings and the placement key.
 pub fn placement(settings: &Settings) -> Result<Placement> {

@@ -139,24 +139,40 @@ impl Fragments {
         let mut found = vec![None; all];
         answers.into_iter().for_each(|(index, bytes)| found[others[index]] = Some(bytes));
         let suffice = |found: &[Option<Bytes>]| found.iter().flatten().count() >= needed;
-        for fragment in 0..all {
-            if found[fragment].is_none() && !suffice(&found) {
-                let (mut answers, failures) = self.search_handoffs(fragment, &range).await;
-                found[fragment] = answers.pop().map(|(_, bytes)| bytes);
-                errors.extend(failures);
+        // A ring that lists the same devices in another order leaves each fragment on another fragment's primary.
+        for on_primaries in [false, true] {
+            for fragment in 0..all {
+                if found[fragment].is_none() && !suffice(&found) {
+                    let devices = if on_primaries { self.other_primaries(fragment) } else { self.handoffs() };
+                    let (mut answers, failures) = self.search(&devices, fragment, &range).await;
+                    found[fragment] = answers.pop().map(|(_, bytes)| bytes);
+                    errors.extend(failures);
+                }
             }
         }
         if suffice(&found) { Ok(found) } else { Err(super::error::unread(errors)) }
     }
 
-    async fn search_handoffs(&self, fragment: usize, range: &Range<u32>) -> hedge::Answers<Bytes> {
-        let (handoffs, key) = (self.handoffs(), self.key.of_fragment(fragment));
-        let health: Vec<Health> = handoffs.iter().map(|handoff| handoff.node.health()).collect();
+    async fn search(
+        &self,
+        devices: &[Replica],
+        fragment: usize,
+        range: &Range<u32>,
+    ) -> hedge::Answers<Bytes> {
+        let key = self.key.of_fragment(fragment);
+        let health: Vec<Health> = devices.iter().map(|device| device.node.health()).collect();
         let read = |index: usize| {
-            let read = handoffs[index].node.read_fragment(handoffs[index].device, key, range.clone());
+            let read = devices[index].node.read_fragment(devices[index].device, key, range.clone());
             async move { self.accept(fragment, read.await?).await }
         };
         hedge::ask(&health, 1, hedge::PIECE_SLACK, read).await
+    }
+
+    /// Leaves out those that are down, whose failure the read has met already.
+    fn other_primaries(&self, fragment: usize) -> Vec<Replica> {
+        let others = (0..self.replicas.len())
+            .filter(|other| *other != fragment && self.health(*other) != Health::Down);
+        others.map(|other| self.replicas[other].clone()).collect()
     }
 
     fn handoffs(&self) -> Vec<Replica> {

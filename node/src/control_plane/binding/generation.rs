@@ -50,7 +50,20 @@ pub(crate) async fn adopt(database: &Database) -> Result<()> {
     Ok(db.commit().await?)
 }
 
+/// Copies SQLite's log into its file, without waiting for readers. Returns whether it has copied everything.
+///
+/// A generation that is still in the log would hide the one in a file that has been overwritten.
+pub(super) async fn checkpoint(database: &Database) -> Result<bool> {
+    let result = row(&mut *database.read().await?, "PRAGMA wal_checkpoint(PASSIVE)", values![]).await?;
+    let Some(result) = result else { return Ok(false) };
+    Ok(!result.get::<bool>("busy")? && result.get::<i64>("log")? == result.get::<i64>("checkpointed")?)
+}
+
 async fn select(db: &mut Connection) -> Result<Generation> {
+    // SQLite does not expect another program to overwrite its file, and would respond from its cache.
+    if db.backend_name() == "SQLite" {
+        execute(db, "PRAGMA shrink_memory", values![]).await?;
+    }
     let Some(found) = row(db, "SELECT number, adopted FROM generation", values![]).await? else {
         return Ok(Generation::default());
     };

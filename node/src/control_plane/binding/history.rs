@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kodiak_service::chunks::find_space;
 use kodiak_service::db::Database;
 use sha2::{Digest, Sha256};
 use tokio::time::{sleep, timeout};
@@ -36,18 +37,20 @@ pub(crate) struct History {
     /// The largest number in any record that this process has read or written.
     expected: AtomicI64,
     is_older: AtomicBool,
+    /// Whether SQLite's file may lack the last advance.
+    needs_checkpoint: AtomicBool,
 }
 
 impl History {
     /// Reads only the node's record.
     pub(super) fn new(settings: &Settings, id: &str, store: StoreRecord) -> History {
-        let text = std::fs::read_to_string(path(settings)).unwrap_or_default();
         History {
             settings: settings.clone(),
             id: id.to_owned(),
             store,
-            expected: decode(id, &text).unwrap_or(0).into(),
+            expected: read_node(settings, id).into(),
             is_older: AtomicBool::new(false),
+            needs_checkpoint: AtomicBool::new(false),
         }
     }
 
@@ -64,6 +67,17 @@ impl History {
         self.is_older.store(is_older, Ordering::Release);
         ensure!(!is_older, self.refusal());
         Ok(found)
+    }
+
+    /// Like [`History::compare`], for an SQLite file that is in use.
+    pub(super) async fn compare_file(&self, database: &Database) -> Result<()> {
+        self.compare(database).await?;
+        if self.needs_checkpoint.swap(false, Ordering::AcqRel)
+            && !generation::checkpoint(database).await.unwrap_or(false)
+        {
+            self.needs_checkpoint.store(true, Ordering::Release);
+        }
+        Ok(())
     }
 
     pub(super) fn refusal(&self) -> OlderCopy {
@@ -136,7 +150,9 @@ impl History {
 
     async fn advance(&self, database: &Database) -> Result<i64> {
         let expected = self.expected.load(Ordering::Acquire);
-        generation::advance(database, expected).await?.with_context(|| self.refusal())
+        let number = generation::advance(database, expected).await?.with_context(|| self.refusal())?;
+        self.needs_checkpoint.store(true, Ordering::Release);
+        Ok(number)
     }
 
     /// Tries both records, even if one fails.
@@ -150,6 +166,27 @@ impl History {
         }
         on_node
     }
+}
+
+/// For a command that has no access to the object store. Fails if the node's record shows that the database is older.
+pub(crate) async fn compare_with_node(settings: &Settings) -> Result<()> {
+    let database = Database::open_unmigrated(&settings.database).await.context("cannot open the database")?;
+    let compare = async {
+        let Some(id) = find_space(&database).await? else { return Ok(()) };
+        let expected = read_node(settings, &id);
+        ensure!(
+            !Generation::read(&database).await?.is_older_than(expected),
+            OlderCopy::new(settings, expected)
+        );
+        Ok(())
+    };
+    let compared = compare.await;
+    database.close().await;
+    compared
+}
+
+fn read_node(settings: &Settings, id: &str) -> i64 {
+    decode(id, &std::fs::read_to_string(path(settings)).unwrap_or_default()).unwrap_or(0)
 }
 
 fn path(settings: &Settings) -> PathBuf {

@@ -51,11 +51,11 @@ impl OlderCopy {
         } else if settings.cluster.folder.is_some() {
             "Stop Kodiak and put the newest file back"
         } else {
-            "Stop Kodiak, and put the newest file back or run `kodiak identity restore`"
+            "Stop Kodiak and put the newest file back. If it is lost, `kodiak identity restore` returns to the last backup"
         };
         OlderCopy(format!(
-            "{} is an older copy: it lacks changes that this cloud made up to {}. Nothing was deleted. {cure}. To give \
-             those changes up instead, stop Kodiak and run `kodiak database adopt`",
+            "{} is an older copy: it lacks changes that this cloud made up to {}. Nothing was deleted. {cure}. To use \
+             this copy and give those changes up, stop Kodiak and run `kodiak database adopt`",
             name(settings),
             Timestamp(expected)
         ))

@@ -91,9 +91,12 @@ impl Watcher {
                     _ => {}
                 }
                 is_replaced = now;
-                if let Some(connection) = probe.connection.as_ref().filter(|_| !is_replaced) {
-                    // The history keeps the result.
-                    let _ = history.compare(connection).await;
+                // The history keeps the result.
+                match &probe.connection {
+                    _ if is_replaced => {}
+                    Some(connection) => drop(history.compare(connection).await),
+                    None if probe.settings.url.is_none() => drop(history.compare_file(&database).await),
+                    None => {}
                 }
                 match (is_older, history.is_older()) {
                     (false, true) => tracing::error!("the control plane is suspended: {}", history.refusal()),

@@ -124,31 +124,43 @@ impl S3Front {
             }
 
             iam.ledger.sequence += 1;
-            let pending = PendingChanges::new(call, &report);
-            match Box::pin(self.commit_iam(&snapshot, &iam)).await {
-                Ok(true) => {}
-                Ok(false) => {
-                    pending.discard();
-                    continue;
-                }
-                Err(error) => {
-                    pending.record(|_| error.status.as_u16()).await;
-                    return Err(error);
-                }
+            if Box::pin(self.commit_plan(call, &snapshot, &iam, &buckets, &mut report)).await? {
+                return Ok(report);
             }
-            let leases = sleep(OUTLAST);
-            let written = match iam.ledger.writer {
-                Some(writer) => {
-                    Box::pin(self.write_buckets(call.account(), writer, &buckets, &mut report)).await
-                }
-                None => Ok(()),
-            };
-            pending.record(|change| status_of(change, &report, written.is_ok()).as_u16()).await;
-            leases.await;
-            written.map_err(partly_applied)?;
-            return Ok(report);
         }
         Err(S3Error::slow_down())
+    }
+
+    /// Returns false, and changes nothing, if the account has changed since `snapshot`.
+    async fn commit_plan(
+        &self,
+        call: &Call,
+        snapshot: &Snapshot,
+        iam: &IamPlan,
+        buckets: &[BucketPlan<'_>],
+        report: &mut ApplyReport,
+    ) -> Result<bool> {
+        let pending = PendingChanges::new(call, report);
+        match Box::pin(self.commit_iam(snapshot, iam)).await {
+            Ok(true) => {}
+            Ok(false) => {
+                pending.discard();
+                return Ok(false);
+            }
+            Err(error) => {
+                pending.record(|_| error.status.as_u16()).await;
+                return Err(error);
+            }
+        }
+
+        let leases = sleep(OUTLAST);
+        let written = match iam.ledger.writer {
+            Some(writer) => Box::pin(self.write_buckets(call.account(), writer, buckets, report)).await,
+            None => Ok(()),
+        };
+        pending.record(|change| status_of(change, report, written.is_ok()).as_u16()).await;
+        leases.await;
+        written.map(|()| true).map_err(partly_applied)
     }
 
     async fn wait_for_writer(

@@ -490,3 +490,20 @@ async fn an_old_object_without_a_usable_digest_moves() {
         site.assert_moves(key, REPLICATED).await;
     }
 }
+
+#[tokio::test]
+async fn fragments_are_found_under_a_ring_that_orders_their_devices_differently() {
+    let site = Site::new().await;
+    site.put("k").await;
+
+    // Every device takes the position of the next one.
+    let rotated =
+        |node: usize| (format!("n{node}"), site.members[(node + 1) % 6].clone() as Arc<dyn StorageNode>);
+    let object = site.store.open(&path("k"), POLICY).await.unwrap();
+    site.store.set_placement(placement("4+2"), &(0..6).map(rotated).collect()).unwrap();
+
+    for range in [0..SIZE as u64, FRAGMENT + 5..FRAGMENT + 9] {
+        let read = object.read(range.clone()).try_collect::<Vec<Bytes>>().await.unwrap().concat();
+        assert!(read == body()[range.start as usize..range.end as usize]);
+    }
+}

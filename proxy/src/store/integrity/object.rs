@@ -115,7 +115,7 @@ impl Store {
         let Some((policy, stored)) = newest else { return Ok(None) };
         let Some(record) = stored.version.live() else { return Ok(None) };
         if let Some(reason) = self.missing_key(record).await? {
-            return lost(&reason);
+            return lost(&format!("{reason}. Do not delete it while the key can be put back"));
         }
         if self.has_lost_its_bucket(path).await {
             return lost("its bucket is gone. Create the bucket again to read it by name");
