@@ -19,6 +19,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::config::settings::Settings;
+use crate::object_plane::member::stored_map;
 use crate::object_plane::standalone::device_list;
 pub use exchange::{Announcement, Receipt};
 
@@ -30,12 +31,24 @@ type Records = BTreeMap<String, Positions>;
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Saved {
+    /// The ID of the cluster or the standalone store. Earlier releases did not write it.
+    store: Option<String>,
     nodes: Records,
     /// See [`Node::last_acceptance`].
     last_acceptance: u64,
 }
 
 impl Saved {
+    /// Another store's positions would make every disk of the same name look rolled back.
+    fn read_own(file: &Path, store: &str) -> Saved {
+        let saved = Saved::read(file);
+        if saved.store.as_ref().is_some_and(|other| other != store) {
+            tracing::warn!(file = %file.display(), "ignored the disk positions of another store");
+            return Saved::default();
+        }
+        saved
+    }
+
     fn read(file: &Path) -> Saved {
         let read = std::fs::read(file).and_then(|text| Ok(checked_json::from_slice::<Saved>(&text)?));
         read.unwrap_or_else(|error| {
@@ -50,6 +63,8 @@ impl Saved {
 /// This node as a witness of its own devices, and of those of other members.
 pub struct Witness {
     name: String,
+    /// See [`Saved::store`].
+    store: String,
     node: Arc<Node>,
     file: PathBuf,
     records: Mutex<Records>,
@@ -61,16 +76,22 @@ pub struct Witness {
 impl Witness {
     /// Compares the devices with the data directory and with each other. Call it before they get their partitions.
     pub async fn start(settings: &Settings, node: Arc<Node>) -> Result<Arc<Witness>> {
+        let store = match &settings.cluster.folder {
+            Some(folder) => stored_map(folder, &settings.cluster.node)?.cluster,
+            None => device_list(settings)?.0,
+        };
+        let store = hex::encode(store.0);
         // Several standalone stores can share a folder.
         let file = match settings.cluster.folder {
             Some(_) => settings.state_file("positions.json"),
-            None => settings
-                .state_file(&format!("positions-{}.json", hex::encode(&device_list(settings)?.0.0[..4]))),
+            None => settings.state_file(&format!("positions-{}.json", &store[..8])),
         };
-        let saved = Saved::read(&file);
+
+        let saved = Saved::read_own(&file, &store);
         node.note_acceptance(saved.last_acceptance);
         let witness = Arc::new(Witness {
             name: settings.cluster.node.clone(),
+            store,
             node,
             file,
             records: Mutex::new(saved.nodes.clone()),
@@ -125,8 +146,11 @@ impl Witness {
     /// The data directory may be full or read-only. The next update tries again.
     fn save(&self) {
         let mut saved = self.saved.lock();
-        let records =
-            Saved { nodes: self.records.lock().clone(), last_acceptance: self.node.last_acceptance() };
+        let records = Saved {
+            store: Some(self.store.clone()),
+            nodes: self.records.lock().clone(),
+            last_acceptance: self.node.last_acceptance(),
+        };
         if records == *saved {
             return;
         }
