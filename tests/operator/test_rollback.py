@@ -312,6 +312,21 @@ def test_a_standalone_node_backfills_a_disk_whatever_its_data_directory_has_lost
     assert read(node) == {"new"}
 
 
+def test_another_stores_positions_are_ignored(new_node):
+    node = new_node("own").up("--services", "none")
+    write(node, "old")
+    node.stop()
+    other = new_node("other").up("--services", "none")
+    write(other, "old")
+    other.stop()
+    shutil.copy(next(other.folder.glob("positions-*.json")), next(node.folder.glob("positions-*.json")))
+
+    node.up()
+
+    assert DETECTED not in node.log_text()
+    assert read(node) == {"old"}
+
+
 @pytest.mark.long
 def test_two_disks_of_three_wait_for_the_operator(new_node):
     node = standalone(new_node, "--replicas", 3)
