@@ -103,7 +103,7 @@ pub enum DiskError {
     #[error(
         "device {device}: the disk at {path} belongs to cluster {found}, but this node belongs to {own}. \
          Mount the correct disk, or restore the placement.key and kodiak.toml that this one was written \
-         with. It may hold the only copy of that data. If this node's disk is gone, mount an empty one for \
+         with (`kodiak recovery extract` takes them from the kit). It may hold the only copy of that data. If this node's disk is gone, mount an empty one for \
          `kodiak device replace {device}`"
     )]
     OtherCluster {

@@ -93,9 +93,12 @@ def test_a_policy_cannot_take_the_ring_of_another(new_node):
     node.stop()
     original = node.config.read_text()
 
+    node.config.write_text(original.replace("container.ring", "object-0.ring"))
+    assert "cluster.container_ring in kodiak.toml has the ring" in refusal(node)
+
     node.config.write_text(re.sub(r"object-([01])\.ring", lambda found: f"object-{1 - int(found[1])}.ring", original))
-    assert "is the ring of second" in kodiak("config", "check", node.config, check=False).stderr
-    assert "is the ring of second" in refusal(node)
+    assert "know as entry 2" in kodiak("config", "check", node.config, check=False).stderr
+    assert "know as entry 2" in refusal(node)
 
     # Without their record, the disks cannot tell. The fragments are then found in their other positions.
     for record in node.folder.glob("d*/node-state"):

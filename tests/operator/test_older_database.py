@@ -121,6 +121,26 @@ def test_an_older_file_that_overwrites_the_running_one_is_noticed(new_node, new_
 
 
 @pytest.mark.long
+def test_damage_that_a_request_finds_is_reported(new_node):
+    node = new_node().up("--services", "image")
+    add_image(node)
+    node.restart()
+    wait_until("a backup", lambda: "kodiak_state_copied_seconds" in node.health("/metrics").text)
+    token = node.admin_token()
+    with database(node) as connection:
+        [(size,)] = connection.execute("PRAGMA page_size")
+        sql = "SELECT rootpage FROM sqlite_master WHERE tbl_name = 'images' AND rootpage"
+        pages = connection.execute(sql).fetchall()
+    with open(node.folder / "control.db", "r+b") as file:
+        for (page,) in pages:
+            file.seek((page - 1) * size)
+            file.write(bytes(size))
+
+    wait_until("a request fails", lambda: node.glance(token).send("GET", "/images").status_code == 500)
+    assert "kodiak identity restore" in "".join(messages(node, "database-damaged"))
+
+
+@pytest.mark.long
 def test_a_second_restore_keeps_the_current_database(new_node):
     node = new_node().up("--services", "image")
     wait_until("a backup", lambda: "kodiak_state_copied_seconds" in node.health("/metrics").text)

@@ -1,6 +1,9 @@
 //! Classifies database errors: which ones pass with time, and which ones need the operator.
 
 use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use sqlx::sqlite::SqliteError;
 
 /// SQLSTATE of a write on a standby, or on a primary that was made read-only.
 const READ_ONLY: &str = "25006";
@@ -86,8 +89,18 @@ fn has_code(error: &sqlx::Error, code: &str) -> bool {
     error.as_database_error().is_some_and(|error| error.code().as_deref() == Some(code))
 }
 
-/// Whether SQLite has reported `SQLITE_CORRUPT` or `SQLITE_NOTADB`. An extended code has the primary one in its low byte.
-pub(super) fn is_sqlite_damage(error: &sqlx::Error) -> bool {
-    let code = error.as_database_error().and_then(|error| error.code()?.parse::<u32>().ok());
-    code.is_some_and(|code| matches!(code & 0xff, 11 | 26))
+/// Statements run on a bare connection, and a server has only one database.
+static SQLITE_DAMAGE: AtomicBool = AtomicBool::new(false);
+
+/// Remembers `SQLITE_CORRUPT` and `SQLITE_NOTADB`. An extended code has the primary one in its low byte.
+pub(super) fn note_sqlite_damage(error: &sqlx::Error) {
+    let error = error.as_database_error().filter(|error| error.try_downcast_ref::<SqliteError>().is_some());
+    let code = error.and_then(|error| error.code()?.parse::<u32>().ok());
+    if code.is_some_and(|code| matches!(code & 0xff, 11 | 26)) {
+        SQLITE_DAMAGE.store(true, Ordering::Relaxed);
+    }
+}
+
+pub(super) fn has_seen_sqlite_damage() -> bool {
+    SQLITE_DAMAGE.load(Ordering::Relaxed)
 }

@@ -126,7 +126,6 @@ pub struct Database {
     url: Option<Secret>,
     /// The file, if it is one.
     file: Option<PathBuf>,
-    is_damaged: Arc<AtomicBool>,
 }
 
 /// Where connections come from.
@@ -176,7 +175,7 @@ impl Database {
         let writers = Writers { connections, kind, turn, lock: WRITERS, is_suspended: Arc::default() };
         let groups = group::Groups::start(writers.clone());
         let file = Some(settings.file.clone()).filter(|_| kind == Kind::Sqlite);
-        Ok(Database { groups, writers, url: settings.url.clone(), file, is_damaged: Arc::default() })
+        Ok(Database { groups, writers, url: settings.url.clone(), file })
     }
 
     /// The same database with a write lock named after `service`, so that its writers do not wait for those of other
@@ -298,16 +297,12 @@ impl Database {
     pub async fn copy_to(&self, file: &Path) -> Result<(), sqlx::Error> {
         OpenOptions::new().write(true).create_new(true).mode(0o600).open(file)?;
         let copy = sqlx::query("VACUUM INTO $1").bind(file.to_string_lossy().into_owned());
-        let copied = copy.execute(&mut *self.read().await?).await.map(drop);
-        if copied.as_ref().is_err_and(failure::is_sqlite_damage) {
-            self.is_damaged.store(true, Ordering::Relaxed);
-        }
-        copied
+        copy.execute(&mut *self.read().await?).await.map(drop).inspect_err(failure::note_sqlite_damage)
     }
 
-    /// Whether [`Database::copy_to`], which reads every table, has found SQLite's file damaged.
+    /// Whether any statement has found SQLite's file damaged. [`Database::copy_to`] reads every table.
     pub fn is_damaged(&self) -> bool {
-        self.is_damaged.load(Ordering::Relaxed)
+        self.file.is_some() && failure::has_seen_sqlite_damage()
     }
 
     /// Ends all connections. On PostgreSQL it waits for at most 2 seconds.

@@ -84,7 +84,7 @@ pub(super) async fn limit<T>(
     deadline: Option<Instant>,
     statement: impl Future<Output = Result<T, sqlx::Error>>,
 ) -> Result<T, sqlx::Error> {
-    let Some(deadline) = deadline else { return statement.await };
+    let Some(deadline) = deadline else { return statement.await.inspect_err(failure::note_sqlite_damage) };
     report(async { timeout_at(deadline, statement).await.unwrap_or_else(|_| Err(failure::timed_out())) })
         .await
 }

@@ -5,6 +5,7 @@
 mod blocks;
 pub(crate) mod key;
 pub mod policies;
+mod rings;
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use kodiak_storage_node::Node;
 use serde::Deserialize;
 
 use super::blocks::Sample;
-use super::{local_devices, page};
+use super::{local_devices, page, rings};
 use crate::config::data;
 use crate::config::settings::Settings;
 use crate::object_plane::placement;
@@ -26,7 +26,8 @@ struct Recorded {
     index: PolicyIndex,
     name: String,
     protection: Protection,
-    ring: Ring,
+    /// The policy whose records this entry places, if it is a record ring.
+    records_of: Option<PolicyIndex>,
 }
 
 impl Recorded {
@@ -49,7 +50,7 @@ impl Recorded {
                 index: PolicyIndex(index),
                 name,
                 protection: lists.protection.get(usize::from(index)).copied().unwrap_or_default(),
-                ring: Ring::from_bytes(ring)?,
+                records_of: Ring::from_bytes(ring)?.records_of(),
             });
         }
         Ok(recorded)
@@ -60,7 +61,7 @@ impl Recorded {
         let position = usize::from(self.index.0);
         let named = placement.objects.iter().position(|it| it.name.eq_ignore_ascii_case(&self.name));
         let is_kept =
-            placement.objects.get(position).is_some_and(|it| it.ring.records_of() == self.ring.records_of());
+            placement.objects.get(position).is_some_and(|it| it.ring.records_of() == self.records_of);
         if is_kept && named.is_none_or(|found| found == position) {
             return None;
         }
@@ -72,39 +73,6 @@ impl Recorded {
             position + 1
         ))
     }
-
-    /// Whether the configuration gives this policy the ring of one of the `others`. An edit of its own ring has a later epoch.
-    fn foreign_ring(&self, placement: &Placement, others: &[Recorded]) -> Option<String> {
-        let position = usize::from(self.index.0);
-        let ring = &placement.objects.get(position)?.ring;
-        if ring.epoch() > self.ring.epoch() || is_same(ring, &self.ring) {
-            return None;
-        }
-        let owner = others.iter().find(|other| is_same(ring, &other.ring))?;
-
-        Some(format!(
-            "entry {} of cluster.object_rings in kodiak.toml is the ring of {}, but the disks have {} at that position. \
-             Restore the order of the entries, or put the original ring file back",
-            position + 1,
-            owner.name,
-            self.name
-        ))
-    }
-
-    fn misplacement(&self, placement: &Placement, others: &[Recorded]) -> Option<String> {
-        self.displacement(placement).or_else(|| self.foreign_ring(placement, others))
-    }
-}
-
-fn is_same(one: &Ring, other: &Ring) -> bool {
-    let has_same_devices = |partition| {
-        one.primaries(partition)
-            .map(|device| device.id)
-            .eq(other.primaries(partition).map(|device| device.id))
-    };
-    one.epoch() == other.epoch()
-        && one.part_power() == other.part_power()
-        && one.all_partitions().all(has_same_devices)
 }
 
 fn changed_protection(name: &str, configured: Protection, stored: Option<Protection>) -> String {
@@ -123,15 +91,15 @@ fn changed_protection(name: &str, configured: Protection, stored: Option<Protect
 /// How the policies differ from those on the disks in `slots`. A start accepts that only for an empty policy.
 /// Changes nothing, and works while the node runs.
 pub fn differences(settings: &Settings, placement: &Placement, slots: &[Slot]) -> Result<Vec<String>> {
-    let all = Recorded::read(settings, slots)?;
     let difference = |recorded: &Recorded| {
-        recorded.misplacement(placement, &all).or_else(|| {
+        recorded.displacement(placement).or_else(|| {
             let policy = placement.objects.get(usize::from(recorded.index.0))?;
             let is_changed = policy.protection != recorded.protection;
             is_changed.then(|| changed_protection(&policy.name, policy.protection, Some(recorded.protection)))
         })
     };
-    Ok(all.iter().filter_map(difference).collect())
+    let swapped = rings::swapped(settings, placement, slots)?.into_iter().map(|swap| swap.message);
+    Ok(Recorded::read(settings, slots)?.iter().filter_map(difference).chain(swapped).collect())
 }
 
 /// Fails if the policies would misread what the devices hold. Call it before the node records them there.
@@ -143,10 +111,17 @@ pub(crate) async fn check(settings: &Settings, placement: &Placement, node: &Arc
     let devices = local_devices(node);
 
     for policy in &recorded {
-        if let Some(problem) = policy.misplacement(placement, &recorded)
-            && may_hold_objects(&devices, policy.ring.records_of().unwrap_or(policy.index)).await
+        if let Some(problem) = policy.displacement(placement)
+            && may_hold_objects(&devices, policy.records_of.unwrap_or(policy.index)).await
         {
             bail!(problem);
+        }
+    }
+
+    for swap in rings::swapped(settings, placement, &slots)? {
+        match swap.policy {
+            Some(policy) if !may_hold_objects(&devices, policy).await => {}
+            _ => bail!(swap.message),
         }
     }
 
