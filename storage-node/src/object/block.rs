@@ -16,7 +16,7 @@ use crate::engine::deadline::Purpose;
 use crate::engine::device::Device;
 use crate::engine::fault;
 use crate::engine::index::{BlockEntry, Family, block_key};
-use crate::engine::needle::{self, Head, Kind, Location, NeedleError, PAGE};
+use crate::engine::needle::{self, BlockMeta, Head, Kind, Location, NeedleError, PAGE};
 use crate::engine::volume::Volume;
 use crate::object::read::{Attempt, Patience, blocking, read};
 use crate::replica::quarantine::{self, Quarantined};
@@ -127,6 +127,11 @@ impl BlockRead {
         if head.header.kind != Kind::Block {
             return Err(damaged(NeedleError::Metadata));
         }
+        // A segment of another disk can have an intact block at the same offset.
+        let meta: BlockMeta = head.decode().map_err(damaged)?;
+        if meta.key != self.key {
+            return Err(NodeError::Corrupt("the index points to another block".into()));
+        }
         let stored = self.key.fragment().map(|_| self.stored_fragment(&head)).transpose()?;
         let mut data = POOL.take(len);
         if direct {
@@ -141,9 +146,6 @@ impl BlockRead {
 
     fn stored_fragment(&self, head: &Head<'_>) -> Result<StoredFragment, NodeError> {
         let (meta, checksums) = head.decode_fragment().map_err(damaged)?;
-        if meta.key != self.key {
-            return Err(NodeError::Corrupt("the index points to another fragment".into()));
-        }
         Ok(StoredFragment::new(head.header.location.data_len, meta.digest, checksums))
     }
 }
