@@ -32,7 +32,8 @@ fn other() -> Labels {
 
 /// The exporter takes a backslash for the start of an escape, which would give two names one series.
 fn label(name: &str) -> String {
-    super::printable(&name.replace('\\', r"\\")).into_owned()
+    // It escapes a line break itself, but no other control character.
+    name.replace('\\', r"\\").split('\n').map(super::printable).collect::<Vec<_>>().join("\n")
 }
 
 /// This node's requests by bucket.
