@@ -2,10 +2,16 @@
 //!
 //! Only what compute has recorded in its own tables is deleted. Names, metadata and image properties are no evidence,
 //! because users can set them and copies inherit them.
+//!
+//! The built-in image service uses compute's database, so its 404 is a recorded delete. An external one can also have lost
+//! its data, or hide an image from the service's user. Its 404 therefore goes through the [`Brake`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kodiak_service::Result;
+use kodiak_service::brake::{Brake, Check};
+use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Record;
 
 use super::Conductor;
@@ -18,6 +24,8 @@ use crate::store::leftovers::{self, DeferredVolume, SnapshotPart};
 
 pub const INTERVAL: Duration = Duration::from_secs(10);
 const IMAGES_PER_REQUEST: usize = 100;
+/// The volumes of one large server.
+const PLAUSIBLE_PARTS: u64 = 8;
 
 impl Conductor {
     pub(super) async fn record_part(
@@ -53,7 +61,12 @@ impl Conductor {
 
     /// A resource that cannot be deleted holds up no other.
     pub async fn delete_leftovers(&self) -> Result<()> {
+        self.delete_leftovers_at(Timestamp::now()).await
+    }
+
+    pub(crate) async fn delete_leftovers_at(&self, now: Timestamp) -> Result<()> {
         let mut result = Ok(());
+        let mut orphans = Vec::new();
         let parts: Vec<SnapshotPart> = leftovers::all(&mut *self.db.read().await?).await?;
         for batch in parts.chunks(IMAGES_PER_REQUEST) {
             let ids: Vec<&str> = batch.iter().map(|part| &*part.image_id).collect();
@@ -63,10 +76,24 @@ impl Conductor {
             ];
             let listed = self.clients.images.list(Acting::Service, &query).await?;
             for part in batch {
-                if !listed.iter().any(|image| image.id == part.image_id) {
-                    result = result.and(self.delete_part(part).await);
+                if listed.iter().any(|image| image.id == part.image_id) {
+                    continue;
+                }
+                // Lists leave out hidden images.
+                match self.clients.images.is_deleted(&part.image_id).await {
+                    Ok(true) => orphans.push(part),
+                    Ok(false) => {}
+                    Err(error) => result = Err(error),
                 }
             }
+        }
+
+        if self.base_images.manifests.is_none() {
+            let due = self.review_orphans(&orphans, parts.len(), now).await?;
+            orphans.retain(|part| due.contains(&part.id));
+        }
+        for part in orphans {
+            result = result.and(self.delete_part(part).await);
         }
 
         let volumes: Vec<DeferredVolume> = leftovers::all(&mut *self.db.read().await?).await?;
@@ -76,11 +103,27 @@ impl Conductor {
         result
     }
 
+    /// Returns the IDs of the volume snapshots that the brake lets go.
+    async fn review_orphans(
+        &self,
+        orphans: &[&SnapshotPart],
+        total: usize,
+        now: Timestamp,
+    ) -> Result<Vec<String>> {
+        let sizes: BTreeMap<String, u64> = orphans.iter().map(|part| (part.id.clone(), 1)).collect();
+        let check = async {
+            let query = [("limit".to_owned(), "1".to_owned())];
+            if self.clients.images.list(Acting::Service, &query).await?.is_empty() {
+                return Ok(Check::Doubt("the image service lists no image at all".to_owned()));
+            }
+            Ok(Check::Passed(total as u64))
+        };
+
+        let job = "the volume snapshots of missing server snapshots".to_owned();
+        Brake::new(&self.db, job, PLAUSIBLE_PARTS).review(&sizes, now, check).await
+    }
+
     async fn delete_part(&self, part: &SnapshotPart) -> Result<()> {
-        // Lists leave out hidden images.
-        if !self.clients.images.is_deleted(&part.image_id).await? {
-            return Ok(());
-        }
         // A rollback that has begun still needs the snapshot.
         let server = Server::get(&mut *self.db.read().await?, &part.server_id).await?;
         if server.is_some_and(|server| server.task_state == Some(TaskState::Rebuilding)) {

@@ -7,6 +7,7 @@ mod faults;
 mod hardware;
 mod hosts;
 mod input;
+mod leftovers;
 mod lists;
 mod move_faults;
 mod moves;
