@@ -234,10 +234,12 @@ impl Summary {
         self.add_all(Code::OBJECTS_LOST, self.objects.alarm());
         if self.unavailable_partitions > 0 {
             let partitions = count(self.unavailable_partitions, "partition");
-            self.add(
-                Code::NO_QUORUM,
-                format!("Requests to {partitions} fail. Bring back the nodes and disks that are down."),
-            );
+            let cure = if self.nodes.up < self.nodes.total || self.devices.up < self.devices.total {
+                "Bring back the nodes and disks that are down."
+            } else {
+                "No disk is down, but too few have the data yet. Follow the repair with `kodiak cluster watch`."
+            };
+            self.add(Code::NO_QUORUM, format!("Requests to {partitions} fail. {cure}"));
         }
         if self.repair.backfill > 0 || self.may_fail.degraded_partitions > 0 || self.objects.check_pending {
             self.add(
