@@ -21,6 +21,7 @@ use crate::engine::group::{Done, Request};
 use crate::engine::health::Failure;
 use crate::engine::index::{Index, IndexMemory, is_damaged, is_kept_closed};
 use crate::engine::index_location::IndexSettings;
+use crate::engine::log_identity::LogIdentity;
 use crate::engine::recover::{self, Checkpoint, Replayed};
 use crate::engine::reserve::Reserve;
 use crate::engine::sources::{Opened, Sources};
@@ -67,6 +68,7 @@ pub struct Device {
     pub folder: Arc<Folder>,
     /// The space that it keeps for deletes, compaction and the index.
     pub reserve: Arc<Reserve>,
+    identity: LogIdentity,
     sender: queue::Sender,
     thread: Mutex<Option<JoinHandle<()>>>,
     stopping: AtomicBool,
@@ -152,6 +154,7 @@ pub struct Found {
     /// What the replay found.
     pub replayed: Replayed,
     folder: Arc<Folder>,
+    identity: LogIdentity,
 }
 
 impl Found {
@@ -161,12 +164,16 @@ impl Found {
         let failed = |source| OpenError::Io { device: name.clone(), source };
         let node_failed = |error: NodeError| OpenError::index(name, &error);
         let mut checkpoint = Checkpoint::load(folder.disk.as_ref(), &folder.path).map_err(failed)?;
-        let volumes = VolumeSet::open(folder.disk.clone(), &folder.path.join(VOLUMES), checkpoint.volume);
+        let mut identity = LogIdentity::open(folder.clone()).map_err(failed)?;
+        let first = checkpoint.volume.max(identity.first_unused_number());
+        let volumes = VolumeSet::open(folder.disk.clone(), &folder.path.join(VOLUMES), first);
         let volumes = Arc::new(volumes.map_err(failed)?);
         ballast::tighten(&folder.path);
+        identity.claim(&volumes).map_err(failed)?;
         folder.locate_index(&context.index).map_err(failed)?;
-        let mut index = open_index(folder, &context.memory, &mut checkpoint)?;
+        let mut index = open_index(folder, &identity, &context.memory, &mut checkpoint)?;
         index.load_digests().map_err(node_failed)?;
+        identity.label(&index).map_err(node_failed)?;
         index.operations = folder.health.deadline.operations.clone();
         let index = Arc::new(index);
         let opened =
@@ -188,7 +195,7 @@ impl Found {
             replayed.lost += 1;
         }
         rows::replay_own(&shared, checkpoint).map_err(node_failed)?;
-        Ok(Found { shared: Arc::new(shared), replayed, folder: folder.clone() })
+        Ok(Found { shared: Arc::new(shared), replayed, folder: folder.clone(), identity })
     }
 
     /// Reads the rest of the device's state. The clock must have seen the logs of all devices.
@@ -199,8 +206,8 @@ impl Found {
         let ceiling = Ceiling::open(folder.disk.clone(), &folder.path, is_new, &clock).map_err(failed)?;
         let held = Arc::new(Held::open(folder.disk.clone(), &folder.path).map_err(failed)?);
         let is_unassigned = !held.was_assigned(Tree::Accounts);
-        let history =
-            Arc::new(History::open(folder.clone(), is_unassigned, clock.wall_micros()).map_err(failed)?);
+        let history = History::open(folder.clone(), self.identity.id(), is_unassigned, clock.wall_micros());
+        let history = Arc::new(history.map_err(failed)?);
         let rollback = Arc::new(Rollback::open(folder.clone(), held.clone()).map_err(failed)?);
         Ok(Lasting { folder, ceiling: Arc::new(ceiling), held, history, rollback, clock })
     }
@@ -239,6 +246,7 @@ impl Found {
             shared: self.shared,
             folder,
             reserve,
+            identity: self.identity,
             sender,
             thread: Mutex::new(Some(thread)),
             stopping: AtomicBool::new(false),
@@ -262,6 +270,7 @@ impl Found {
 /// Opens the index. If it has to be rebuilt, resets the checkpoint.
 fn open_index(
     folder: &Folder,
+    identity: &LogIdentity,
     memory: &IndexMemory,
     checkpoint: &mut Checkpoint,
 ) -> Result<Index, OpenError> {
@@ -283,6 +292,9 @@ fn open_index(
         tracing::error!(device = name, "index is damaged: moving it aside and rebuilding it");
     } else {
         match open()? {
+            Ok(index) if identity.is_foreign(&index) => {
+                tracing::error!(device = name, "index is another disk's: moving it aside and rebuilding it");
+            }
             Ok(index) if is_lost || index.sequence() >= folder.flushed_sequence() => return Ok(index),
             Ok(_) => tracing::error!(device = name, "index is outdated: moving it aside and rebuilding it"),
             Err(error) if is_kept_closed(&error) => return Err(OpenError::index(name, &error)),
@@ -488,6 +500,7 @@ impl Device {
         sources.end_flush(&covered, applied).map_err(failed)?;
         position.save(self.folder.disk.as_ref(), &self.folder.path).map_err(failed)?;
         *self.shared.checkpoint.lock() = position;
+        self.identity.list_segments(&applier.volumes);
         self.measure_index();
         Ok(())
     }

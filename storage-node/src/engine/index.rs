@@ -19,6 +19,7 @@
 //! | `changed` | hash | containers whose account does not have their totals |
 //! | `doomed` | second, hash | accounts that were deleted and are not empty |
 //! | `volumes` | number | dead bytes ([`VolumeUse`]) |
+//! | `volumes` | `log-id` | the log that the index was built from ([`crate::engine::log_identity`]) |
 //! | `digests` | tree, power, partition, bucket | sum of the digests in it ([`crate::replica::digests`]) |
 //! | `quarantine` | tree, item's key | why an item is not answered ([`crate::replica::quarantine`]) |
 //!

@@ -15,6 +15,7 @@ pub(crate) mod health;
 pub(crate) mod index;
 pub(crate) mod index_location;
 mod journals;
+pub(crate) mod log_identity;
 pub(crate) mod needle;
 pub(crate) mod private;
 mod queue;

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::fault::{self, StateFile};
 use crate::engine::folder::Folder;
+use crate::engine::log_identity::LogId;
 
 const FILE: &str = "position.json";
 const MAX_RUNS: usize = 32;
@@ -47,6 +48,9 @@ struct Stored {
     runs: Vec<Position>,
     /// The node's other devices, in case the data directory is rolled back with one of them.
     siblings: Positions,
+    /// Releases up to 0.4.0 did not write it.
+    #[serde(default)]
+    log: Option<LogId>,
 }
 
 /// The positions that one device has passed.
@@ -61,12 +65,19 @@ pub struct History {
 
 impl History {
     /// A used disk without the file is from an earlier release, so it has passed no position.
-    pub fn open(folder: Arc<Folder>, is_new: bool, now: u64) -> io::Result<History> {
-        let stored = match fault::read_state(folder.disk.as_ref(), &folder.path.join(FILE))? {
+    pub fn open(folder: Arc<Folder>, log: Option<LogId>, is_new: bool, now: u64) -> io::Result<History> {
+        let file = folder.path.join(FILE);
+        let mut stored = match fault::read_state::<Stored>(folder.disk.as_ref(), &file)? {
+            // Its siblings would make the node's other disks look rolled back.
+            StateFile::Intact(stored) if stored.log.zip(log).is_some_and(|(found, own)| found != own) => {
+                tracing::warn!(file = %file.display(), "ignored the positions of another disk");
+                Stored { origin: now, ..Stored::default() }
+            }
             StateFile::Intact(stored) => stored,
             StateFile::Missing if !is_new => Stored::default(),
             StateFile::Missing | StateFile::Damaged(_) => Stored { origin: now, ..Stored::default() },
         };
+        stored.log = log.or(stored.log);
         Ok(History { folder, run: rand::random(), stored: Mutex::new(stored), saving: Mutex::default() })
     }
 

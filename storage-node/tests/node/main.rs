@@ -11,6 +11,7 @@ mod degraded;
 mod digests;
 mod faulty;
 mod filling;
+mod foreign_files;
 mod fragments;
 mod full;
 mod listings;

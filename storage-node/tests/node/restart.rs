@@ -2,7 +2,7 @@
 
 use kodiak_storage_api::{Accepted, DirectoryChange, NodeError, ObjectPath, Stamp, StorageNode, Timestamp};
 
-use crate::rig::{Rig, block, copy, object_key, put_block, settings};
+use crate::rig::{Rig, block, copy, object_key, put_block, segments, settings};
 
 async fn fill(rig: &Rig) {
     rig.create("a").await;
@@ -157,8 +157,7 @@ async fn what_follows_the_compaction_of_the_last_volume_is_replayed() {
     let rig = Rig::open(settings(folder.path(), 1));
     let node = rig.node.clone();
     tokio::task::spawn_blocking(move || node.compact(u64::MAX)).await.unwrap().unwrap();
-    let volumes = std::fs::read_dir(folder.path().join("d1/volumes")).unwrap();
-    assert_eq!(volumes.count(), 0, "the only volume holds nothing");
+    assert_eq!(segments(&folder.path().join("d1")).len(), 0, "the only volume holds nothing");
     rig.create("a/c").await;
     rig.put("a/c/o", b"acknowledged").await.unwrap();
     copy(folder.path(), killed.path());
@@ -196,7 +195,7 @@ async fn volumes_of_another_format_are_refused_with_what_to_do() {
     fill(&rig).await;
     rig.node.shutdown();
     drop(rig);
-    let volume = std::fs::read_dir(folder.path().join("d1/volumes")).unwrap().next().unwrap().unwrap().path();
+    let volume = segments(&folder.path().join("d1")).remove(0);
     let mut bytes = std::fs::read(&volume).unwrap();
     bytes[7] = b'1';
     let crc = crc32fast::hash(&bytes[..60]);

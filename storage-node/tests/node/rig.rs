@@ -181,6 +181,12 @@ pub fn copy(from: &Path, to: &Path) {
     panic!("{} is never still", from.display());
 }
 
+/// The log segments of a device, oldest first.
+pub fn segments(device: &Path) -> Vec<PathBuf> {
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "vol");
+    files(&device.join("volumes")).into_keys().filter(is_segment).collect()
+}
+
 /// Every file below a folder, with its length.
 pub fn files(folder: &Path) -> BTreeMap<PathBuf, u64> {
     let mut found = BTreeMap::new();

@@ -12,11 +12,10 @@ use rand::{Rng, SeedableRng};
 use rustix::io::Errno;
 
 use crate::faulty::FaultyDisk;
-use crate::rig::{Rig, block, object_key, put_block, record, settings};
+use crate::rig::{Rig, block, object_key, put_block, record, segments, settings};
 
 fn on_disk(folder: &std::path::Path) -> u64 {
-    let volumes = std::fs::read_dir(folder.join("d1/volumes")).unwrap();
-    volumes.map(|entry| entry.unwrap().metadata().unwrap().blocks() * 512).sum()
+    segments(&folder.join("d1")).iter().map(|segment| segment.metadata().unwrap().blocks() * 512).sum()
 }
 
 #[tokio::test]
@@ -203,7 +202,7 @@ async fn a_flipped_bit_is_an_error_and_never_a_wrong_answer() {
     for i in 0..40u8 {
         rig.put(&format!("a/c/o{i}"), &vec![i; 3000]).await.unwrap();
     }
-    let file = std::fs::read_dir(folder.path().join("d1/volumes")).unwrap().next().unwrap().unwrap().path();
+    let file = segments(&folder.path().join("d1")).remove(0);
     let file = std::fs::OpenOptions::new().read(true).write(true).open(file).unwrap();
     use std::os::unix::fs::FileExt;
     let mut wrong = 0;
