@@ -56,7 +56,9 @@ def test_going_back_to_an_earlier_file_revokes_its_user(new_node):
 
     start(node, {"revision": 2} | APP)
     start(node, {"revision": 1, "buckets": {"new": {}}} | APP)
-    assert status(node)[0] == 0 and "apply-outdated" in status(node)[1]
+    # A node that has just started can be degraded for a moment.
+    wait_until("status exits with 0", lambda: status(node), accept=lambda it: it[0] == 0)
+    assert "apply-outdated" in status(node)[1]
     start(node, {"revision": 1})
     assert status(node)[0] == 2 and "--rollback" in status(node)[1]["access-not-revoked"]
 
