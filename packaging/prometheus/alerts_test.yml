@@ -72,18 +72,41 @@ tests:
           - exp_labels: { instance: n1, api: s3, severity: critical }
             exp_annotations: { summary: "20% of s3 requests to n1 fail." }
 
-  - name: a certificate with 13 days left, but not one with 30
+  - name: errors beside the refusals of a rate limit, but not those refusals
     interval: 1m
     input_series:
-      - { series: 'kodiak_tls_certificate_expiry_timestamp{instance="n1"}', values: 1123200x20 }
-      - { series: 'kodiak_tls_certificate_expiry_timestamp{instance="n2"}', values: 2592000x20 }
+      - { series: 'kodiak_request_seconds_count{instance="n1",api="s3",status="2xx"}', values: 0+10x20 }
+      - { series: 'kodiak_request_seconds_count{instance="n1",api="s3",status="503"}', values: 0+90x20 }
+      - { series: 'kodiak_requests_throttled_total{instance="n1",api="s3"}', values: 0+90x20 }
+      - { series: 'kodiak_request_seconds_count{instance="n1",api="swift",status="2xx"}', values: 0+50x20 }
+      - { series: 'kodiak_request_seconds_count{instance="n1",api="swift",status="503"}', values: 0+50x20 }
+      - { series: 'kodiak_requests_throttled_total{instance="n1",api="swift"}', values: 0+40x20 }
     alert_rule_test:
-      - { alertname: KodiakCertificateExpiring, eval_time: 9m }
-      - alertname: KodiakCertificateExpiring
+      - { alertname: KodiakServerErrors, eval_time: 9m }
+      - alertname: KodiakServerErrors
         eval_time: 15m
         exp_alerts:
-          - exp_labels: { instance: n1, severity: warning }
-            exp_annotations: { summary: "The HTTPS certificate of n1 expires within 14 days. Replace it." }
+          - exp_labels: { instance: n1, api: swift, severity: critical }
+            exp_annotations: { summary: "10% of swift requests to n1 fail." }
+
+  - name: one alert for a certificate that is overdue, and none for a short-lived one that is fresh
+    interval: 1m
+    input_series:
+      - series: 'kodiak_health_findings{job="kodiak",instance="n1",code="certificate-expiring",level="degraded"}'
+        values: 0x14 1x30
+      - series: 'kodiak_health_findings{job="kodiak",instance="n2",code="certificate-expiring",level="degraded"}'
+        values: 0x14 1x30
+      - { series: 'kodiak_tls_certificate_expiry_timestamp{job="kodiak",instance="n1"}', values: 576000x45 }
+    alert_rule_test:
+      - { alertname: KodiakCertificateExpiring, eval_time: 20m }
+      - alertname: KodiakCertificateExpiring
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: { job: kodiak, code: certificate-expiring, severity: warning }
+            exp_annotations:
+              summary: "A certificate expires soon. Run: kodiak status"
+              runbook: "/usr/share/doc/kodiak/health.md#certificate-expiring"
+      - { alertname: KodiakHealthDegraded, eval_time: 40m }
 
   - name: only the failed device
     interval: 1m

@@ -5,6 +5,7 @@ import json
 import random
 import re
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from urllib.parse import urlsplit
@@ -168,6 +169,26 @@ def test_a_key_is_limited_together_with_its_sessions(node):
     statuses = flood(limited | {"another key": node.s3().list_buckets})
 
     assert {name for name, seen in statuses.items() if 503 in seen} == set(limited)
+
+
+def test_the_503s_of_a_limit_are_counted_for_each_api(node):
+    def throttled():
+        text = node.health("/metrics").text
+        counts = re.findall(r'^kodiak_requests_throttled_total\{api="(\w+)"\} (\d+)', text, re.M)
+        return Counter({api: int(count) for api, count in counts})
+
+    s3 = node.endpoints()["s3"]
+    config = Config(proxies={}, retries={"max_attempts": 0})
+    keys = keys_of("kodiak:backup")
+    sts = boto3.client("sts", endpoint_url=s3["url"], region_name=s3["region"], config=config, **keys)
+    requests = {"s3": node.s3().list_buckets, "swift": partial(node.swift().send, "GET", "/private/page")}
+    before = throttled()
+
+    set_limit(node, account=ACCOUNT, requests_per_second=1)
+    statuses = flood(requests | {"STS, which refuses with 400": sts.get_caller_identity})
+
+    assert all(503 in seen for seen in statuses.values())
+    assert throttled() - before == {api: statuses[api].count(503) for api in requests}
 
 
 def test_denied_strangers_use_up_no_limit(node):

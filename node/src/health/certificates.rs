@@ -11,7 +11,7 @@ use x509_parser::pem::Pem;
 use super::{Code, Finding};
 use crate::config::settings::Settings;
 
-/// The threshold of the alert `KodiakCertificateExpiring`.
+/// Two weeks leave time to repair a renewal that has failed.
 const HTTPS_WARNING: Duration = Duration::days(14);
 /// A node renews its cluster certificate ten days before it expires.
 const NODE_WARNING: Duration = Duration::days(7);

@@ -24,7 +24,7 @@ groups:
       - alert: KodiakHealthDegraded
         expr: >-
           max by (job, code)
-          (kodiak_health_findings{level="degraded",code!~"device-failed|clock-wrong|control-plane-down"}) > 0
+          (kodiak_health_findings{level="degraded",code!~"device-failed|clock-wrong|control-plane-down|certificate-expiring"}) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -71,21 +71,27 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is wrong or unconfirmed. Run: kodiak status"
 
+      # A rate limit refuses with 503, which is not a fault. Its counter exists only after the first refusal.
       - alert: KodiakServerErrors
         expr: |
-          sum by (instance, api) (rate(kodiak_request_seconds_count{status=~"5.."}[5m]))
-            / sum by (instance, api) (rate(kodiak_request_seconds_count[5m])) > 0.05
+          (
+            sum by (instance, api) (rate(kodiak_request_seconds_count{status=~"5.."}[5m]))
+              - sum by (instance, api) (rate(kodiak_requests_throttled_total[5m]))
+            or sum by (instance, api) (rate(kodiak_request_seconds_count{status=~"5.."}[5m]))
+          ) / sum by (instance, api) (rate(kodiak_request_seconds_count[5m])) > 0.05
         for: 10m
         labels: { severity: critical }
         annotations:
           summary: "{{ $value | humanizePercentage }} of {{ $labels.api }} requests to {{ $labels.instance }} fail."
 
+      # The finding allows for the certificate's lifetime, which can be shorter than any fixed threshold.
       - alert: KodiakCertificateExpiring
-        expr: kodiak_tls_certificate_expiry_timestamp - time() < 14 * 86400
+        expr: max by (job, code) (kodiak_health_findings{code="certificate-expiring"}) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The HTTPS certificate of {{ $labels.instance }} expires within 14 days. Replace it."
+          summary: "A certificate expires soon. Run: kodiak status"
+          runbook: "/usr/share/doc/kodiak/health.md#{{ $labels.code }}"
 
   - name: kodiak-storage
     rules:

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use http::{Request, Response};
+use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use parking_lot::RwLock;
 
@@ -137,9 +137,14 @@ impl Front for LimitedFront {
 
         let ticket = Ticket::new(self.limits.clone());
         let request = request.map(|body| RequestBody::throttled(Throttled::new(body, ticket.clone())));
+        let api = self.front.name();
         let handler = self.front.handle(request, context);
         Box::pin(async move {
             let mut response = TICKET.scope(ticket.clone(), handler).await;
+            // Alerts subtract this from the server's errors. IAM and STS refuse with 400, which is not among those.
+            if ticket.is_refused() && response.status() == StatusCode::SERVICE_UNAVAILABLE {
+                metrics::counter!("kodiak_requests_throttled_total", "api" => api).increment(1);
+            }
             if ticket.limits().is_empty() {
                 return response;
             }

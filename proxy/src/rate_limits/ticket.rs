@@ -91,6 +91,11 @@ impl Ticket {
         }
     }
 
+    /// Whether a limit has refused the request.
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(self.admission.get(), Some(Err(_)))
+    }
+
     fn charge_request(&self, account: &str) -> Result<Duration, SlowDown> {
         let mut wait = Duration::ZERO;
         let admission = self.admission.get_or_init(|| {
