@@ -24,9 +24,10 @@ EVERYTHING = (
 )
 
 
-def helm(*values):
+def helm(*values, kubernetes="1.34.0"):
     values = ["existingSecret=keys", "image.repository=kodiak", "buckets={one,two}", *values]
     command = ["helm", "template", "store", ROOT / "packaging/helm/kodiak", "--namespace=apps"]
+    command.append(f"--kube-version={kubernetes}")
     return subprocess.run([*command, *(f"--set={value}" for value in values)], capture_output=True, text=True)
 
 
@@ -39,6 +40,10 @@ def render(*values):
 def only(kind, *values):
     [manifest] = [it for it in render(*values) if it["kind"] == kind]
     return manifest["spec"]
+
+
+def rule_files(*values):
+    return {it["metadata"]["name"]: it["spec"] for it in render(*values) if it["kind"] == "PrometheusRule"}
 
 
 def ip(*commands):
@@ -142,6 +147,7 @@ def test_bad_values_are_refused(value):
         ("ingress.host=ui,ingress.dashboardHost=ui", "must differ"),
         ("ingress.tlsSecret=tls", "/ingress/tlsSecret"),
         ("monitoring.alerts=true", "/monitoring/serviceMonitor"),
+        ("monitoring.podAlert=true", "/monitoring/serviceMonitor"),
         ("settings.proxy.listen=:80", "/settings/proxy/listen"),
         ("settings.proxy.issuer.pods.jwks=file", "jwks"),
         ("settings.proxy.rate_limit.app.burst=5", "burst"),
@@ -232,10 +238,60 @@ def test_each_pod_is_scraped_once_under_the_job_of_the_alert_rules():
     [scraped] = [it for it in services for port in it["ports"] if port["name"] == endpoint["port"]]
     assert scraped["publishNotReadyAddresses"]
 
-    rules = {it["alert"]: it["expr"] for group in only("PrometheusRule", values)["groups"] for it in group["rules"]}
+    shared = rule_files(values)["store-kodiak"]
+    rules = {it["alert"]: it["expr"] for group in shared["groups"] for it in group["rules"]}
     assert list(rules) == re.findall(r"alert: (\w+)", (ROOT / "packaging/prometheus/alerts.yml").read_text())
     [job] = re.findall('job=~"(.*?)"', rules["KodiakNodeDown"])
     assert re.fullmatch(job, endpoint["relabelings"][0]["replacement"])
+
+
+@pytest.mark.parametrize("value", ["alerts", "podAlert"])
+@pytest.mark.parametrize(("nodes", "found"), [(1, 0), (3, 0), (3, 2)])
+def test_pods_that_are_no_targets_raise_an_alert(tmp_path, value, nodes, found):
+    values = f"nodes={nodes},monitoring.serviceMonitor=true,monitoring.{value}=true"
+    job = only("ServiceMonitor", values)["endpoints"][0]["relabelings"][0]["replacement"]
+    (tmp_path / "rules").write_text(yaml.safe_dump(rule_files(values)["store-kodiak-pods"]))
+
+    # The missing pods restart in minutes 2 and 3, and are gone from minute 11 on.
+    samples = ["1x20"] * found + ["1 1 stale _ 1x6 stale"] * (nodes - found)
+    series = [{"series": f'up{{job="{job}",instance="{pod}"}}', "values": it} for pod, it in enumerate(samples)]
+    series.append({"series": 'up{job="kodiak/apps/other"}', "values": "1x20"})
+    summary = (
+        f"Prometheus cannot find {nodes - found} of the pods of store-kodiak. "
+        "Run: kubectl -n apps describe pods -l app.kubernetes.io/instance=store"
+    )
+    alert = {"exp_labels": {"job": job, "severity": "critical"}, "exp_annotations": {"summary": summary}}
+    checks = [
+        {"alertname": "KodiakPodsMissing", "eval_time": time, "exp_alerts": alerts}
+        for time, alerts in [("3m", []), ("10m", []), ("17m", [alert])]
+    ]
+    test = {"interval": "1m", "input_series": series, "alert_rule_test": checks}
+    (tmp_path / "test").write_text(yaml.safe_dump({"rule_files": ["rules"], "tests": [test]}))
+
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test"], check=True)
+
+
+@pytest.mark.parametrize(("kubernetes", "delay"), [("1.25.0", 45), ("v1.33.4-eks-1", 45), ("v1.34.0-gke.1", None)])
+def test_readiness_is_delayed_where_kubernetes_ignores_the_pause(kubernetes, delay):
+    manifests = yaml.safe_load_all(helm("nodes=3,minReadySeconds=45", kubernetes=kubernetes).stdout)
+    [pod] = [it["spec"]["template"]["spec"] for it in manifests if it["kind"] == "StatefulSet"]
+    assert pod["containers"][0]["readinessProbe"].get("initialDelaySeconds") == delay
+
+
+@pytest.mark.parametrize(
+    ("values", "grace"),
+    [
+        ("nodes=1", 60),
+        ("nodes=3,quorumWaitSeconds=0", 60),
+        ("nodes=3,quorumWaitSeconds=600", 660),
+        # As after `helm upgrade --reuse-values` from a chart without this value.
+        ("nodes=3,quorumWaitSeconds=null", 365 * 86400 + 60),
+    ],
+)
+def test_the_wait_for_a_quorum_does_not_delay_the_restart_of_a_dead_process(values, grace):
+    pod = only("StatefulSet", values)["template"]["spec"]
+    assert pod["terminationGracePeriodSeconds"] == grace
+    assert pod["containers"][0]["livenessProbe"].get("terminationGracePeriodSeconds", grace) == 60
 
 
 def test_a_public_service_has_no_port_without_authentication():

@@ -5,6 +5,7 @@ import json
 import re
 import socket
 import textwrap
+from contextlib import contextmanager
 from pathlib import Path
 
 import boto3
@@ -25,6 +26,7 @@ LAB_VALUES = {
     "onePodPerMachine": False,
     "persistence": {"size": "1Gi"},
 }
+TOLERATIONS = [{"key": "closed", "operator": "Exists"}]
 
 _numbers = itertools.count()
 
@@ -64,12 +66,15 @@ class Release:
         return self
 
     def __exit__(self, *_):
-        lab.kubectl("delete", "statefulsets,pods", "--all", "--now", "--wait=false")
+        # The garbage collector would give the pods their whole grace period.
+        lab.kubectl("delete", "statefulsets", "--all", "--cascade=orphan")
+        lab.kubectl("delete", "pods", "--all", "--now", "--wait=false")
         lab.kubectl("delete", "namespace", self.namespace, "--wait=false")
 
     def follow(self, text):
         """Runs a block of the guides."""
-        return run("env", "--chdir", lab.folder(), "sh", "-ec", example(text)).stdout
+        script = example(text).replace("packaging/helm/kodiak", str(CHART))
+        return run("env", "--chdir", lab.folder(), "sh", "-ec", script).stdout
 
     def deploy(self, *options, chart=CHART, check=True, **changes):
         """Installs or upgrades with changed values, which later calls keep if Helm accepts them."""
@@ -120,16 +125,38 @@ class Release:
         lab.kubectl("delete", "pvc", *(f"{volume}-kodiak-0" for volume in volumes), "--wait=false")
         lab.kubectl("delete", "pod/kodiak-0", "--now")
 
+    @contextmanager
+    def first_pod_pending(self):
+        """Deletes the first pod. No new pod is scheduled unless it has `TOLERATIONS`."""
+        lab.kubectl("taint", "node", "lab", "closed:NoSchedule")
+        try:
+            self.delete(0)
+            yield
+        finally:
+            lab.kubectl("taint", "node", "lab", "closed-")
+
+    def delete(self, pod):
+        """Returns once the pod's process has ended."""
+        lab.kubectl("delete", f"pod/kodiak-{pod}")
+
+    def repair_first_pod(self, *options):
+        """Follows the guide for an upgrade while that pod is down."""
+        self.follow('"OnDelete"')
+        self.deploy(*options, tolerations=TOLERATIONS)
+        self.follow("kubectl delete pod/kodiak-0")
+        self.follow('"RollingUpdate"')
+        self.wait_until_ready()
+
     def url(self, port=9000):
         wait("the Service has a name", lambda: socket.gethostbyname(self.host), retry_on=OSError)
         return f"{'https' if self.authority else 'http'}://{self.host}:{port}"
 
-    def client(self, service="s3", keys=None):
+    def client(self, service="s3", keys=None, endpoint=None):
         """A client of the Service that never retries."""
         access_key, secret_key = keys or self.keys
         return boto3.client(
             service,
-            endpoint_url=self.url(),
+            endpoint_url=endpoint or self.url(),
             region_name="us-east-1",
             aws_access_key_id=access_key,
             aws_secret_access_key=secret_key,

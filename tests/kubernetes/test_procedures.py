@@ -102,7 +102,7 @@ def test_a_volume_grows_and_other_changes_of_the_layout_are_refused(release):
     release.deploy("--set=persistence.size=1024Mi")
 
     with load.running() as failures:
-        release.follow("kubectl patch")
+        release.follow("xargs kubectl patch")
         # The part of a CSI driver.
         [claim] = release.get("pvc", SELECTOR)["items"]
         size = claim["spec"]["resources"]["requests"]["storage"].removesuffix("i")

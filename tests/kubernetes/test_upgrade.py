@@ -42,3 +42,15 @@ def test_an_upgrade_keeps_the_quorum_and_every_write(release, released_chart):
     assert "0.4.0" not in release.cli("version").stdout
     # An old pod closes its port while it is still in the Service. No pod may answer with an error.
     assert [it for it in replicated + coded if "Connect" not in it] == []
+
+
+def test_pods_without_the_hook_are_not_stopped_while_another_is_down(release, released_chart):
+    release.deploy("--set=image.tag=released", chart=released_chart, nodes=3, **LAB_VALUES)
+    release.settle()
+
+    with CheckedLoad(release).running() as failures, release.first_pod_pending():
+        refused = release.deploy("--reuse-values", check=False)
+        assert "would stop kodiak-1 while kodiak-0 is not ready" in refused.stderr
+        release.repair_first_pod("--reuse-values")
+
+    assert failures == []

@@ -83,7 +83,9 @@ monitoring:
   serviceMonitor: false
   # A PrometheusRule. It covers every Kodiak release that its Prometheus scrapes, so enable it in one only.
   alerts: false
-  # The labels by which your Prometheus selects both.
+  # A PrometheusRule for missing pods of this release alone. `alerts` includes it, so enable it in the other releases.
+  podAlert: false
+  # The labels by which your Prometheus selects these.
   labels: {}
   interval: 30s
   # With `tls`, the ServiceMonitor's tlsConfig. Default: trust ca.crt of the same Secret, and expect the Service's name.
@@ -103,6 +105,9 @@ podLabels: {}
 minReadySeconds: null
 # It must exceed 5 s plus the settings cluster.shutdown_delay and proxy.server.drain.
 terminationGracePeriodSeconds: 60
+# How long a terminating pod of a cluster keeps running while the others need it, on top of the grace period.
+# Set 0 if a storage policy has one replica, because then no pod can ever be spared.
+quorumWaitSeconds: 31536000
 
 # Leaves the user, group and fsGroup to OpenShift. Otherwise they are 10001.
 openShift: false

@@ -41,6 +41,15 @@ http{{ if (.Values.ingress).tlsSecret }}s{{ end }}
 {{ if or .Values.clusterDashboard (and .Values.dashboard (eq (int .Values.nodes) 1)) }}true{{ end }}
 {{- end -}}
 
+{{/* Takes a pod from `lookup`, which is empty if the pod does not exist. */}}
+{{- define "kodiak.isReady" -}}
+{{- if not (dig "metadata" "deletionTimestamp" "" .) }}
+{{- range dig "status" "conditions" list . }}
+{{- if and (eq .type "Ready") (eq .status "True") }}true{{ end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
 {{/* A quantity in bytes. Kubernetes stores 1024Mi as 1Gi, so the texts cannot be compared. */}}
 {{- define "kodiak.bytes" -}}
 {{- $units := dict "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 }}

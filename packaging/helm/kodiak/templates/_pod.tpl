@@ -6,6 +6,11 @@
 {{- list (omit $settings "proxy" "log") $proxy $log (.Values.store | default dict) | toJson | sha256sum }}
 {{- end -}}
 
+{{/* Changes with everything that starts a rollout. */}}
+{{- define "kodiak.templateDigest" -}}
+{{ (include (print .Template.BasePath "/statefulset.yaml") . | fromYaml).spec.template | toJson | sha256sum }}
+{{- end -}}
+
 {{/* Variables change together with the pod's mounts. The ConfigMap would also reach the pods that a rollout has not. */}}
 {{- define "kodiak.settingsEnv" -}}
 {{- $settings := .Values.settings | default dict }}

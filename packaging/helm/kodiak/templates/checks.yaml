@@ -84,4 +84,19 @@
   {{- if not (hasPrefix (print $before ",") (print (join "," $zones) ",")) }}
     {{- fail (printf "zones is [%s]. Pods keep their zones, so an upgrade can only append to a list that has some" $before) }}
   {{- end }}
+
+  {{- /* A rollout starts at the highest number, and waits only for the pods that it has replaced. */}}
+  {{- $restarts := ne (dig "metadata" "annotations" "kodiak/template" "" $record) (include "kodiak.templateDigest" .) }}
+  {{- if and $restarts (ne (dig "spec" "updateStrategy" "type" "" $installed) "OnDelete") }}
+    {{- $down := "" }}
+    {{- range until (min $nodes $running | int) }}
+      {{- $pod := printf "%s-%d" $name . }}
+      {{- if not (include "kodiak.isReady" (lookup "v1" "Pod" $.Release.Namespace $pod)) }}
+        {{- $down = $down | default $pod }}
+      {{- else if $down }}
+        {{- $advice := "Bring it back first, or follow \"Upgrade while a pod is down\" in docs/kubernetes-operations.md" }}
+        {{- fail (printf "this upgrade would stop %s while %s is not ready. %s" $pod $down $advice) }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
 {{- end }}

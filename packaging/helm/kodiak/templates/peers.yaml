@@ -19,6 +19,18 @@ spec:
     - { name: discovery, port: 9004 }
 ---
 {{- end }}
+# This name exists while some pod is ready and not terminating. The preStop hook looks it up.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-ready
+  labels: {{- include "kodiak.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  selector: {{- include "kodiak.selector" . | nindent 4 }}
+  ports:
+    - { name: s3, port: 9000 }
+---
 # Outside the pod template, so that adding a node restarts no pod during the backfill.
 apiVersion: v1
 kind: ConfigMap

@@ -9,6 +9,10 @@
 {{- /* Pods of 0.3.0 reach a restarted peer only once DNS has forgotten its old address. */}}
 {{- $pause = 45 }}
 {{- end }}
+{{- $pause = .Values.minReadySeconds | default $pause }}
+{{- $grace := .Values.terminationGracePeriodSeconds | default 60 | int }}
+{{- $quorumWait := ternary 31536000 .Values.quorumWaitSeconds (kindIs "invalid" .Values.quorumWaitSeconds) | int }}
+{{- $waits := and (gt $nodes 1) (gt $quorumWait 0) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -19,7 +23,7 @@ spec:
   serviceName: {{ $name }}-peers
   # No pod of a cluster becomes ready alone.
   podManagementPolicy: Parallel
-  minReadySeconds: {{ .Values.minReadySeconds | default $pause }}
+  minReadySeconds: {{ $pause }}
   selector:
     matchLabels: {{- include "kodiak.labels" . | nindent 6 }}
   template:
@@ -36,7 +40,11 @@ spec:
       {{- end }}
       automountServiceAccountToken: {{ not (empty .Values.zones) }}
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 60 }}
+      terminationGracePeriodSeconds: {{ ternary (add $quorumWait $grace) $grace $waits }}
+      {{- if $waits }}
+      # The preStop hook could not kill process 1.
+      shareProcessNamespace: true
+      {{- end }}
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       {{- include "kodiak.scheduling" . | nindent 6 }}
       securityContext: {{ include "kodiak.podSecurityContext" . }}
@@ -96,7 +104,19 @@ spec:
             {{- end }}
             {{- include "kodiak.settingsEnv" . | nindent 12 }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
-          {{- if gt $nodes 1 }}
+          {{- if $waits }}
+          lifecycle:
+            preStop:
+              exec:
+                command:
+                  - sh
+                  - -c
+                  - {{ .Files.Get "pre-stop.sh" | toJson }}
+                  - pre-stop
+                  - {{ $name }}-ready.{{ include "kodiak.domain" . }}
+                  - {{ quote $quorumWait }}
+                  - {{ sub $grace 5 | quote }}
+          {{- else if gt $nodes 1 }}
           # Time to leave the Service. After SIGTERM the node serves for 5 s more, and tells clients to reconnect.
           lifecycle:
             preStop:
@@ -116,8 +136,15 @@ spec:
             periodSeconds: 20
             timeoutSeconds: 10
             failureThreshold: 6
+            {{- if $waits }}
+            terminationGracePeriodSeconds: {{ $grace }}
+            {{- end }}
           readinessProbe:
             exec: { command: [kodiak, health] }
+            {{- if and (gt $nodes 1) (semverCompare "<1.34.0-0" .Capabilities.KubeVersion.Version) }}
+            # These versions ignore minReadySeconds in a rollout of parallel pods.
+            initialDelaySeconds: {{ $pause }}
+            {{- end }}
             periodSeconds: 5
             timeoutSeconds: 10
           resources: {{ toJson .Values.resources }}
