@@ -1,5 +1,6 @@
 """What hosted stores and faulty targets do differently, against a mock. See also test_store_differences.py."""
 
+import contextlib
 import json
 import re
 
@@ -88,6 +89,86 @@ def test_a_copy_is_public_only_while_its_original_is(near, far, mock, target):
     near.s3.put_object_acl(**B, Key="uncovered", ACL="private")
     near.catch_up()
     assert public_keys(far) == ["kept"] and len(far.names()) == 6
+
+
+@pytest.fixture(params=["aws", "kodiak"])
+def published(request, near, far, mock):
+    """Replicates three public objects through the mock. Returns their versions."""
+    if request.param == "aws":
+        imitate_aws(mock)
+    else:
+        mock.quirk = lambda it: mock.forward(it, as_kodiak=True)
+    near.connect(mock, max_backlog=5)
+    for site in near, far:
+        site.create(versioned=True)
+    versions = {key: near.put(key, ACL="public-read") for key in ("closed", "deleted", "kept")}
+    near.replicate()
+    near.catch_up()
+    assert public_keys(far) == list(versions)
+    return versions
+
+
+@contextlib.contextmanager
+def outage(mock):
+    working = mock.quirk
+    mock.quirk = lambda _: error(503, "ServiceUnavailable")
+    yield
+    mock.quirk = working
+
+
+def withdraw(near, versions):
+    near.s3.put_object_acl(**B, Key="closed", ACL="private")
+    near.s3.delete_object(**B, Key="deleted", VersionId=versions["deleted"])
+
+
+def test_a_dropped_queue_still_makes_copies_private(near, far, mock, published):
+    near.replicate({"Filter": {"Prefix": "new/"}})
+    near.catch_up()
+    with outage(mock):
+        withdraw(near, published)
+        for number in range(20):
+            near.put(f"new/{number}")
+        wait_until("the queue is dropped", lambda: near.report()["backlog"] <= 5)
+    wait_until("the target is back", lambda: not near.report()["error"])
+    near.catch_up()
+    assert public_keys(far) == ["kept"]
+
+
+def test_deleted_rules_still_make_copies_private_and_send_nothing_else(near, far, mock, published):
+    with outage(mock):
+        withdraw(near, published)
+        near.put("unsent")
+        near.put("closed", b"unsent")
+        near.s3.delete_bucket_replication(**B)
+        near.kill()
+    near.start()
+    wait_until("the copies are private", lambda: public_keys(far) == ["kept"])
+    assert {key: len(versions) for key, versions in far.versions().items()} == dict.fromkeys(published, 1)
+
+
+def test_disabled_rules_make_copies_private(near, far, published):
+    near.replicate({"Status": "Disabled"})
+    withdraw(near, published)
+    near.catch_up()
+    assert public_keys(far) == ["kept"]
+
+
+@pytest.mark.parametrize("setting", ["block", "ownership"])
+def test_a_setting_of_the_bucket_makes_copies_private(near, far, published, setting):
+    near.replicate({"Filter": {"Prefix": "kept"}})
+    near.catch_up()
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::data/closed"}
+    near.s3.put_bucket_policy(**B, Policy=json.dumps({"Statement": deny}))
+    near.catch_up()
+    assert public_keys(far) == ["deleted", "kept"]
+
+    if setting == "block":
+        near.s3.put_public_access_block(**B, PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+    else:
+        enforced = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
+        near.s3.put_bucket_ownership_controls(**B, OwnershipControls=enforced)
+    near.catch_up()
+    assert public_keys(far) == []
 
 
 @pytest.mark.parametrize("cause", ["permission", "release"])

@@ -31,12 +31,21 @@ impl Policy {
             Some((_, start)) => key.starts_with(start),
             None => !pattern.is_fixed(),
         };
-        self.statements.iter().any(|statement| {
+        self.denials_of_anonymous_reads()
+            .any(|statement| statement.other_resources || statement.resources.patterns().any(may_match))
+    }
+
+    /// False only if [`Policy::may_deny_anonymous_read`] is false for every key.
+    pub(crate) fn may_deny_any_anonymous_read(&self) -> bool {
+        self.denials_of_anonymous_reads().next().is_some()
+    }
+
+    fn denials_of_anonymous_reads(&self) -> impl Iterator<Item = &super::Statement> {
+        self.statements.iter().filter(|statement| {
             !statement.allows
                 && (statement.actions.contains(Action::GetObject)
                     || statement.actions.contains(Action::GetObjectVersion))
                 && statement.principals.include_anonymous()
-                && (statement.other_resources || statement.resources.patterns().any(may_match))
         })
     }
 }

@@ -41,7 +41,7 @@ pub enum StoreError {
     /// Too much is waiting; try again.
     #[error("the object store is overloaded")]
     Overloaded,
-    /// A majority of the replicas did not answer.
+    /// A majority of the replicas did not answer, or the operation lost a race with a concurrent change.
     #[error("temporarily unavailable: {0}")]
     Unavailable(String),
     /// Other nodes have a newer map than this proxy, and it did not come in time. Nothing was done.
@@ -49,7 +49,19 @@ pub enum StoreError {
     OldMap,
 }
 
+/// Marks an [`StoreError::Unavailable`] as a lost race, because the released enum cannot gain a variant.
+const LOST_RACE: &str = "a concurrent change came first; try again";
+
 impl StoreError {
+    /// A concurrent change has come between the steps of this one. It says nothing about the store's load or health.
+    pub(crate) fn lost_race() -> StoreError {
+        StoreError::Unavailable(LOST_RACE.into())
+    }
+
+    pub(crate) fn is_lost_race(&self) -> bool {
+        matches!(self, StoreError::Unavailable(why) if why == LOST_RACE)
+    }
+
     /// Names the object in an error about damage.
     pub(super) fn about(self, object: &ObjectPath) -> StoreError {
         match self {

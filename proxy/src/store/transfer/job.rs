@@ -65,6 +65,10 @@ pub(super) struct State {
     /// Set before a copy is first made public at a target that is not a Kodiak.
     pub(super) has_public_copies: bool,
     pub(super) withdrawals: Withdrawals,
+    /// Known once the job has reached its target. It outlasts the rules.
+    pub(super) target_is_kodiak: Option<bool>,
+    /// A digest of the bucket's settings that limit public ACLs, for which `pass` was scheduled.
+    pub(super) restrictions: Option<String>,
     /// Whether the target also gets the versions that came from it and that it no longer has.
     pub(super) refills: bool,
     /// Whether such a version has been left out.
@@ -204,7 +208,7 @@ impl Job {
                 written => return written.map(|()| state),
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// Runs `work` unless a command or another node changes the part of the state that it depends on.

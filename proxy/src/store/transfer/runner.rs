@@ -105,11 +105,15 @@ async fn run(job: &Job, slots: impl Fn(&Option<String>) -> Arc<Slots>) -> Result
 }
 
 async fn retire(job: &Job) -> Result<(), StoreError> {
+    replication::finish_withdrawals(job).await?;
     sleep(ABANDONED).await;
     let (state, changed) = job.read().await?;
     if job.active().await?.is_some() {
         return Ok(());
     }
+    // Requests that were in progress when the rules were deleted may have queued more.
+    replication::finish_withdrawals(job).await?;
+    job.id.withdrawals().destroy(&job.store).await?;
     job.id.queue().destroy(&job.store).await?;
     job.id.keys().destroy(&job.store).await?;
     job.id.writes().destroy(&job.store).await?;

@@ -41,6 +41,11 @@ impl JobId {
         Table { name: format!("{}.writes", self.id), policy: self.policy }
     }
 
+    /// The changes that may make a copy private, and whose queue entries were dropped.
+    pub(super) fn withdrawals(&self) -> Table {
+        Table { name: format!("{}.withdrawals", self.id), policy: self.policy }
+    }
+
     pub(super) fn queue(&self) -> Table {
         Table { name: format!("{}.queue", self.id), policy: self.policy }
     }
@@ -79,6 +84,13 @@ impl Table {
 
     pub(super) async fn create(&self, store: &Store) -> Result<(), StoreError> {
         store.create_hidden(ACCOUNT, &self.name, self.policy).await.map(drop)
+    }
+
+    pub(super) async fn exists(&self, store: &Store) -> Result<bool, StoreError> {
+        match store.container(ACCOUNT, &self.name).await {
+            Err(StoreError::NoContainer) => Ok(false),
+            found => found.map(|_| true),
+        }
     }
 
     pub(super) async fn get(&self, store: &Store, name: &str) -> Result<Option<ObjectRecord>, StoreError> {

@@ -35,7 +35,12 @@ impl Sender {
 
     async fn offer(&self, source: &Source<'_>, id: VersionId, task: Task<'_>) -> Result<()> {
         let slot = self.slots.take(0).await;
-        let Some(record) = self.selected(source, id).await? else { return Ok(()) };
+        let Some(record) = self.selected(source, id).await? else {
+            return match task {
+                Task::All | Task::Repair => Box::pin(self.withdraw_if_restricted(source, id)).await,
+                Task::Change(_) | Task::Compare => Ok(()),
+            };
+        };
         let mut description = self.describe(source, id, &record).await?;
         let is_reference = record.header(large::DYNAMIC).is_some() || large::symlink::is_link(&record);
         if is_reference && self.replication.rules.target.bucket != self.job.names().1 {

@@ -2,6 +2,7 @@
 
 mod acl;
 mod content;
+mod dropped;
 mod fail_back;
 mod feed;
 mod kodiak;
@@ -11,6 +12,7 @@ mod protection;
 mod queue;
 mod recheck;
 mod replica;
+mod restrictions;
 mod retries;
 mod run;
 mod sender;
@@ -21,6 +23,7 @@ use std::sync::Arc;
 use kodiak_storage_api::{Directory, ObjectRecord};
 use serde::{Deserialize, Serialize};
 
+pub(super) use dropped::finish_withdrawals;
 pub(super) use feed::Batches;
 pub(in crate::store) use feed::Change;
 pub(crate) use pairing::{Link, Peer, identity, is_identity};
@@ -212,7 +215,12 @@ impl Store {
         let (job, revision) = match self.setting::<Replication>(bucket)? {
             Some(old) if old.rules.target == rules.target => (old.job.clone(), now.max(old.revision + 1)),
             _ => {
-                let state = State { address: rules.target.clone(), cursor: now, ..State::default() };
+                let state = State {
+                    address: rules.target.clone(),
+                    cursor: now,
+                    restrictions: restrictions::digest(self, bucket),
+                    ..State::default()
+                };
                 let job = Job::create(self, bucket, &state).await?.id;
                 job.queue().create(self).await?;
                 (job, now)

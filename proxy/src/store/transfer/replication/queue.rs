@@ -79,6 +79,7 @@ impl Job {
         let changes = self.id.queue().stats(&self.store).await?.bytes.max(first_entry.is_some().into());
         let (mut state, _) = self.read().await?;
         state.follow(replication);
+        state.follow_restrictions(self.restrictions().await?.as_deref(), self.store.clock.wall_micros());
         let (failed, failures, first_failure) = self.failures().await?;
         let oldest =
             [first_entry, state.due_pass().map(|pass| pass.since), first_failure].into_iter().flatten().min();
@@ -124,6 +125,7 @@ impl Job {
             let Some(changes) = self.changes(&name).await? else { return Ok(None) };
             futures_util::future::try_join_all(changes.iter().map(|change| self.decide(policy, change)))
                 .await?;
+            Box::pin(self.keep_withdrawals(&name, changes)).await?;
             Ok::<_, StoreError>(Some(name))
         };
         let names = stream::iter(cursor.first(&self.store, DROPPED_AT_ONCE).await?);

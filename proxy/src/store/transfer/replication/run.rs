@@ -75,6 +75,10 @@ async fn watch(gauges: &Gauges<'_>, bucket: &Directory, replication: &Replicatio
     let limit = job.store.running()?.remotes.max_backlog(&replication.rules.target);
     let mut cursor = None;
     loop {
+        let restrictions = job.restrictions().await?;
+        let now = job.store.clock.wall_micros();
+        job.update(|state| state.follow_restrictions(restrictions.as_deref(), now)).await?;
+
         let backlog = job.backlog(replication).await?;
         gauges.set([backlog.changes + backlog.failed, backlog.oldest_seconds, backlog.failed]);
         if let Some(first) = backlog.first_entry.filter(|first| *first > backlog.state.cursor + MINUTE) {
@@ -151,6 +155,7 @@ impl Sender {
         let state = self.job.update(|state| {
             state.follow(&self.replication);
             state.follow_target(&target, now);
+            state.target_is_kodiak = Some(self.replication.rules.is_kodiak);
             if state.sends_acls {
                 state.withdrawals.cover(&self.replication.rules);
             }
@@ -286,6 +291,9 @@ impl Sender {
         if verifies {
             // Otherwise its report could list failures that are over.
             Box::pin(self.retry_each_key()).await?;
+        }
+        if !verifies || repair {
+            Box::pin(self.send_kept_withdrawals()).await?;
         }
         let keys = local_keys(&self.job.store, &self.bucket, pass.position.clone(), true, |_| true);
         // Most of the remote's slots stay free for new changes.

@@ -4,8 +4,9 @@
 use kodiak_storage_api::VersionId;
 use serde::{Deserialize, Serialize};
 
-use super::sender::Sender;
+use super::sender::{Sender, Source};
 use super::{Change, Offer, Rules};
+use crate::access::Acl;
 use crate::store::transfer::remote::Result;
 use crate::store::transfer::{Description, TransferError, optional};
 
@@ -97,17 +98,38 @@ impl Sender {
         Ok(())
     }
 
+    /// For a version that no rule selects, but that earlier rules may have copied. The caller holds the key's lock.
+    pub(super) async fn withdraw_if_restricted(&self, source: &Source<'_>, id: VersionId) -> Result<()> {
+        let key = source.name;
+        let record = optional(Box::pin(self.job.store.own_record(&source.state, id)).await)?;
+        let Some(record) = record else { return Ok(()) };
+        let has_public_acl = Acl::own(&record).is_some_and(|acl| acl.is_readable_by_everyone());
+        if !has_public_acl || self.is_public(key, &record).await? {
+            return Ok(());
+        }
+
+        let may_have_copy = Box::pin(self.job.read()).await?.0.withdrawals.covers(key);
+        if may_have_copy && !self.send_withdrawal(key, id).await? {
+            Box::pin(self.job.update(|state| state.withdrawals.note_refusal(key, id))).await?;
+        }
+        Ok(())
+    }
+
     /// Returns false if the target refuses.
     async fn withdraw_version(&self, key: &str, id: VersionId) -> Result<bool> {
         let _turn = self.lock(key).await;
         let _slot = self.slots.take(0).await;
+        Ok(!self.needs_withdrawal(key, id).await? || self.send_withdrawal(key, id).await?)
+    }
+
+    pub(super) async fn needs_withdrawal(&self, key: &str, id: VersionId) -> Result<bool> {
         let state = self.job.store.own_key(&self.path(key), self.bucket.policy).await?;
         let record = optional(Box::pin(self.job.store.own_record(&state, id)).await)?;
-        if let Some(record) = record
-            && (self.replication.selects(key, &record) || self.is_public(key, &record).await?)
-        {
-            return Ok(true);
-        }
+        let Some(record) = record else { return Ok(true) };
+        Ok(!self.replication.selects(key, &record) && !self.is_public(key, &record).await?)
+    }
+
+    pub(super) async fn offer_withdrawal(&self, key: &str, id: VersionId) -> Result<()> {
         let offer = Offer {
             key: key.to_owned(),
             description: Description::default(),
@@ -119,13 +141,18 @@ impl Sender {
             is_comparison: false,
             is_withdrawal: true,
         };
-        match self.target.offer(&offer, None).await {
+        self.target.offer(&offer, None).await.map(drop)
+    }
+
+    /// Returns false if the target refuses.
+    async fn send_withdrawal(&self, key: &str, id: VersionId) -> Result<bool> {
+        match self.offer_withdrawal(key, id).await {
             Err(TransferError::Rejected(why)) => {
                 self.target.attach(true).await?;
                 tracing::warn!(bucket = self.job.bucket, ?key, %id, %why, "failed to make a copy private");
                 Ok(false)
             }
-            result => result.map(|_| true),
+            result => result.map(|()| true),
         }
     }
 }
