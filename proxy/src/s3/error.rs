@@ -217,6 +217,8 @@ impl From<StoreError> for S3Error {
                 crate::overload::note_refusal();
                 S3Error::slow_down()
             }
+            // The client should back off, but the node is not overloaded.
+            StoreError::Unavailable(_) if error.is_lost_race() => S3Error::slow_down(),
             StoreError::Unavailable(_) | StoreError::OldMap => {
                 tracing::warn!(%error, "object store unavailable");
                 S3Error::unavailable()

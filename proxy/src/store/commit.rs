@@ -216,7 +216,7 @@ impl Store {
         if change.condition == Precondition::None && change.given.is_none() {
             // Versioning was enabled after this write began, and it would destroy an acknowledged version.
             if self.folds.contains(&change.path) {
-                return Err(StoreError::Overloaded);
+                return Err(StoreError::lost_race());
             }
             return register.write(version, change.inline, change.at).await;
         }
@@ -224,7 +224,7 @@ impl Store {
             let seen = seen.map(|stored| &stored.version);
             // Versioning was enabled after this write began. Its retry goes through the journal.
             if seen.and_then(Version::live).is_some_and(|record| Pending::of(&record.listing).is_some()) {
-                return Err(StoreError::Overloaded);
+                return Err(StoreError::lost_race());
             }
             change.holds(seen, self.expiry_now())?;
             let (inline, version) = (change.inline.clone(), version.clone());

@@ -136,7 +136,7 @@ impl Store {
                 listed => return Ok(listed?),
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// A page over the ranges of a listing that is split.

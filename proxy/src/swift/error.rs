@@ -176,6 +176,7 @@ impl From<StoreError> for SwiftError {
                 tracing::error!(what, "stored data is damaged");
                 StatusCode::INTERNAL_SERVER_ERROR
             }
+            StoreError::Unavailable(_) if error.is_lost_race() => StatusCode::SERVICE_UNAVAILABLE,
             StoreError::Overloaded | StoreError::Unavailable(_) | StoreError::OldMap => {
                 tracing::warn!(%error, "object store unavailable");
                 StatusCode::SERVICE_UNAVAILABLE

@@ -351,7 +351,7 @@ impl S3Front {
             }
         }
         self.unmark(begun, &mark, None).await?;
-        Err(StoreError::Overloaded.into())
+        Err(StoreError::lost_race().into())
     }
 
     async fn check_parts(&self, begun: &Begun, parts: &[(ObjectPath, Timestamp)]) -> Result<(), StoreError> {
@@ -380,7 +380,7 @@ impl S3Front {
     async fn check_part(&self, path: &ObjectPath, begun: &Begun, seen: Timestamp) -> Result<(), StoreError> {
         match self.store.head(path, begun.policy).await {
             Ok(part) if part.timestamp == seen => Ok(()),
-            Ok(_) | Err(StoreError::NoObject) => Err(StoreError::Overloaded),
+            Ok(_) | Err(StoreError::NoObject) => Err(StoreError::lost_race()),
             Err(error) => Err(error),
         }
     }

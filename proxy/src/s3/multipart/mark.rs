@@ -83,7 +83,7 @@ impl S3Front {
             }
             // Another request has lifted the mark, so the parts must be checked again.
             if overtaken.is_some() && completing(record).is_none() {
-                return Err(StoreError::Overloaded);
+                return Err(StoreError::lost_race());
             }
             if overtaken.map_or(completing(record).is_none(), |overtaken| overtaken.may_move(record)) {
                 set(record, COMPLETING, mark.clone());

@@ -179,7 +179,7 @@ impl Store {
             let versions = self.rewrapped(versions.iter().map(|(_, version)| version), &root)?;
             self.write_at(&fence, headers_of(&versions)?).await?;
         }
-        Err(StoreError::Overloaded.into())
+        Err(StoreError::lost_race().into())
     }
 
     fn rewrapped<'v>(

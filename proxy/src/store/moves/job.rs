@@ -152,7 +152,7 @@ impl Store {
             state.progress.from.remove(&to);
             Some(state)
         };
-        let state = self.update_move(&bucket.name, start).await?.ok_or(StoreError::Overloaded)?;
+        let state = self.update_move(&bucket.name, start).await?.ok_or_else(StoreError::lost_race)?;
 
         self.switch_policy(&bucket.name, &state).await?;
         self.moves.started.notify_one();
@@ -312,7 +312,7 @@ impl Store {
                 committed => return committed.map(|_| Some(state)),
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// Removes the record of a move, unless it has changed since `written`.

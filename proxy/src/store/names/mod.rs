@@ -159,7 +159,7 @@ impl Store {
                 written => return written.map(|()| true),
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// Whether a claim is another account's and still holds.

@@ -44,7 +44,7 @@ impl Store {
                 written => return written.map(|()| true),
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// To be called once the container exists. A reservation that is not released expires.

@@ -86,7 +86,7 @@ impl Register<'_> {
                 read => return read,
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// Makes sure that `newest`, or a later version, is chosen, and returns it. `None` means that the read starts again.
@@ -270,7 +270,7 @@ impl Register<'_> {
                 }
                 self.take_turn(&mut turn, attempt).await;
             }
-            return Err(StoreError::Overloaded);
+            return Err(StoreError::lost_race());
         }
         let deleted = self.swap(false, |seen| match seen.and_then(|seen| seen.version.live()) {
             None => Ok(Draft { version: Version::Deleted(Timestamp::ZERO), inline: Vec::new(), at: None }),

@@ -320,6 +320,7 @@ impl Register<'_> {
                 }
                 Err(StoreError::NoContainer) => return Err(NodeError::NoDirectory),
                 Err(StoreError::Overloaded | StoreError::OldMap) => {}
+                Err(error) if error.is_lost_race() => {}
                 Err(error) => return Err(NodeError::Unavailable(error.to_string())),
             }
             self.pause(attempt).await;

@@ -55,6 +55,6 @@ impl Register<'_> {
                 Replicas::MayDiffer => {}
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 }

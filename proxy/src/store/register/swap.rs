@@ -45,7 +45,7 @@ impl Register<'_> {
                 Err(error) => return Err(error),
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// None, and [`StoreError::OldMap`]: nothing was done.

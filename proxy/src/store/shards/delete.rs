@@ -64,7 +64,7 @@ impl Store {
                 }
             };
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// Deletes a container of a deleted account, as [`Store::delete_split`] does, and as of the time at which the
@@ -118,7 +118,7 @@ impl Store {
             }
             return self.clear_shards(path, &closed).await;
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     async fn has_objects(&self, path: &str) -> Result<bool, StoreError> {

@@ -61,7 +61,7 @@ impl Store {
             }
             self.remove_container(&account, &shard.to_string()).await?;
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// Brings the rows that are on their way to where they belong. Whether all have come.

@@ -202,7 +202,7 @@ impl Store {
             match self.install(path, &map).await {
                 Ok(()) => {}
                 // It is being closed, and has rows: whoever closes it will find out.
-                Err(NodeError::NotEmpty | NodeError::Moved) => return Err(StoreError::Overloaded),
+                Err(NodeError::NotEmpty | NodeError::Moved) => return Err(StoreError::lost_race()),
                 Err(error) => return Err(error.into()),
             }
             let map = Arc::new(map);

@@ -61,7 +61,7 @@ impl Store {
                 return Ok(true);
             }
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// Rows of a listing's shards, as their account was told.

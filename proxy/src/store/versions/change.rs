@@ -79,7 +79,7 @@ pub(super) trait PlanError: From<StoreError> {
 impl PlanError for StoreError {
     fn depends_on_state(&self) -> bool {
         use StoreError::{Denied, NoObject, Overloaded, Refused};
-        matches!(self, NoObject | Refused(_) | Denied | Overloaded)
+        matches!(self, NoObject | Refused(_) | Denied | Overloaded) || self.is_lost_race()
     }
 }
 
@@ -201,7 +201,7 @@ impl Attempts<'_> {
         }
         self.conflicts += 1;
         if self.conflicts == ATTEMPTS {
-            return Err(StoreError::Overloaded.into());
+            return Err(StoreError::lost_race().into());
         }
         Register::of(self.store, self.path, self.policy)
             .map_err(StoreError::from)?

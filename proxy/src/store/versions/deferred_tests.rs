@@ -107,7 +107,8 @@ async fn a_write_from_before_versioning_cannot_replace_an_acknowledged_version()
     let staged = stage(&store, path(), 2).await;
     put(&store, 7).await;
     let written = store.commit(staged, NewObject::default(), Precondition::None).await;
-    assert_eq!(written, Err(StoreError::Overloaded));
+    assert_eq!(written, Err(StoreError::lost_race()));
+    assert_ne!(written, Err(StoreError::Overloaded), "`kodiak status` would report overload");
     assert_eq!(listed(&store).await, [(7, true), (1, false)]);
 }
 

@@ -147,7 +147,7 @@ impl Store {
             }
             seen = now.stamp;
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// When this returns, the version records and their listing entries show every step.
@@ -242,7 +242,7 @@ impl Store {
     /// Applies a step by compare-and-set. The head is read after the version record: if the journal record is still
     /// there, no later change had reached the version record when it was read.
     async fn rewrite(&self, key: &KeyState, step: &Step) -> Result<(), StoreError> {
-        let mut failure = StoreError::Overloaded;
+        let mut failure = StoreError::lost_race();
         for attempt in 0..ATTEMPTS {
             let register = Register::of(self, &version_path(&key.path, step.id()), key.policy)?;
             let seen = register.read(matches!(step, Step::Edit(..))).await?;
@@ -261,7 +261,7 @@ impl Store {
                 Ok(Some(_)) => return Ok(()),
                 Ok(None) => {}
                 // The outcome is unknown, but a step can be repeated.
-                Err(error @ StoreError::Unavailable(_)) => failure = error,
+                Err(error @ StoreError::Unavailable(_)) if !error.is_lost_race() => failure = error,
                 Err(error) => return Err(error),
             }
             register.pause(attempt).await;

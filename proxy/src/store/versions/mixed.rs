@@ -106,7 +106,7 @@ impl Store {
         // A device that has restarted since the version's time rejects that ballot.
         let swapped = register.swap(false, |seen| match seen.map(|seen| seen.version.live()) {
             Some(Some(_)) => Err(StoreError::PreconditionFailed),
-            Some(None) if !is_null(record) => Err(StoreError::Overloaded),
+            Some(None) if !is_null(record) => Err(StoreError::lost_race()),
             _ => Ok(added(next, record)),
         });
         match swapped.await {

@@ -160,7 +160,7 @@ impl Store {
             }
             return Ok(found);
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// The id under which a version is stored, or `None` if it is stored directly under its key.
@@ -230,7 +230,7 @@ impl Store {
             return Ok(found.record);
         }
         Register::of(self, &version_path(&key.path, id), key.policy)?.show().await?;
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 
     /// The newest versions of a key, newest first.

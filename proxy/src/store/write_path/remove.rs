@@ -178,7 +178,7 @@ impl Store {
         }
         match self.delete_in_mode(Mode::Replace, path, container.policy, Precondition::Is(written)).await {
             // The key changed meanwhile. The client's retry decides again.
-            Err(WriteError::Store(StoreError::PreconditionFailed)) => Err(StoreError::Overloaded.into()),
+            Err(WriteError::Store(StoreError::PreconditionFailed)) => Err(StoreError::lost_race().into()),
             deleted => deleted,
         }
     }

@@ -297,7 +297,7 @@ impl Importer {
             }
             register.pause(attempt).await;
         }
-        Err(StoreError::Overloaded)
+        Err(StoreError::lost_race())
     }
 }
 

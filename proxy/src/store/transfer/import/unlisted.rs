@@ -184,7 +184,7 @@ impl Importer {
                 written => return Ok(written?),
             }
         }
-        Err(StoreError::Overloaded.into())
+        Err(StoreError::lost_race().into())
     }
 
     /// Also returns the condition that the record has not changed.
