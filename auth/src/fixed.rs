@@ -111,6 +111,10 @@ impl Authenticator for FixedUsers {
     async fn is_suspended(&self, account: &str) -> Result<bool, AuthError> {
         Ok(!self.accounts.contains(account))
     }
+
+    async fn possible_callers(&self, _user: Option<&str>) -> Result<Option<Vec<Principal>>, AuthError> {
+        Ok(Some(self.users.values().map(|known| known.principal.clone()).collect()))
+    }
 }
 
 #[cfg(test)]

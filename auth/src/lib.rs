@@ -83,4 +83,11 @@ pub trait Authenticator: Send + Sync + 'static {
     async fn is_delegated(&self, _access_key: &str) -> Result<bool, AuthError> {
         Ok(false)
     }
+
+    /// The callers that a policy could mean: at least one of each account, and each one whose user has the ID or name
+    /// `user`. Others may be included, and so are users that are disabled or have no role. `None` if the list would be
+    /// incomplete. The principals serve only to match names, and must never be given access.
+    async fn possible_callers(&self, _user: Option<&str>) -> Result<Option<Vec<Principal>>, AuthError> {
+        Ok(None)
+    }
 }

@@ -116,6 +116,17 @@ pub trait Verifier: Send + Sync + 'static {
     async fn project_name(&self, _id: &str) -> Result<Option<String>> {
         Ok(None)
     }
+
+    /// Every project, enabled or not. Their domains have only an ID. `None` if they cannot be listed.
+    async fn all_projects(&self) -> Result<Option<Vec<Scope>>> {
+        Ok(None)
+    }
+
+    /// The user with this ID, and the default domain's user with this name. Their domains have only an ID. `None` if
+    /// such a user could exist without being found.
+    async fn users_called(&self, _id_or_name: &str) -> Result<Option<Vec<Owned>>> {
+        Ok(None)
+    }
 }
 
 /// What stands before every route that names a rule.

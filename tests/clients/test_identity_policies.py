@@ -278,11 +278,17 @@ def test_a_deny_must_match_somebody(owner):
     names = [f"{iam}:{it}" for it in ("user/clerk", "user/office/Clerk", "user/ada", "role/x", "assumed-role/desk/job")]
     names += [f"{sts}:{it}" for it in ("assumed-role/desk", "assumed-role/x/job", "role/desk", "federated-user/x")]
     names += ["clerk", "one:clerk", "arn:aws:iam::one:user/clerk", "arn:aws:iam::111122223333:user/x"]
+    names += ["tow", "arn:aws:iam::tow:root", "111122223333", "two:bobb", "arn:aws:iam::tow:role/desk"]
+    names += [f"{iam}:user/kodiak/adda"]
     unmatched = [{"AWS": [user.arn, name]} for name in names]
     for principal in [*unmatched, {"Service": "s3.amazonaws.com"}, {"Federated": f"{iam}:oidc-provider/x"}]:
         assert deny_reads(principal) == "MalformedPolicy", principal
-    assert deny_role(unmatched[0]) == "MalformedPolicyDocument"
+    assert deny_role(unmatched[0]) == deny_role({"AWS": "tow"}) == "MalformedPolicyDocument"
     assert outcome(owner.role, trusted=trust(names[0]) | {"Effect": "Deny"}) == "MalformedPolicyDocument"
+
+    other = Caller(owner.url, "two:bob")
+    for name in ("two", "arn:aws:iam::two:root", other.number, "two:bob", other.arn):
+        assert deny_reads({"AWS": name}) == "ok", name
 
     for caller, spellings in (
         (owner, [owner.arn, "one:ada", "arn:aws:iam::one:user/ada", "arn:aws:iam:::user/one:ada", "one", owner.number]),

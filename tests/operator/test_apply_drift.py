@@ -120,6 +120,15 @@ def test_the_guide_lists_and_prunes_what_was_added_by_hand(new_node):
     assert users.list_users()["Users"] == []
 
 
+def test_prune_is_not_advised_for_a_bucket_that_it_leaves(node):
+    node.s3().create_bucket(Bucket="other", ACL="public-read")
+    for options in (), ("--prune",):
+        advice = apply(node, {"buckets": {}}, *options).stderr
+        assert "bucket other: acl" in advice and "`NAME: {}`" in advice and "remove them with --prune" not in advice
+
+    assert "remove bucket other: acl" in apply(node, {"buckets": {"other": {}}}, "--prune").stdout
+
+
 def test_the_audit_trail_names_each_change(new_node):
     node = start(new_node(), APP)
     file = {"buckets": {"payroll": {"acl": "public-read"}}, "users": {"guest": user("guest")}}

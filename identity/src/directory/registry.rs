@@ -197,6 +197,11 @@ impl Identity {
         }
     }
 
+    /// Whether any domain keeps its users in LDAP.
+    pub(crate) async fn has_directories(&self) -> Result<bool> {
+        Ok(self.directories.domains().next().is_some() || !self.stored_domains().await?.is_empty())
+    }
+
     /// The domains that have stored a driver other than `sql`, and have no table in `kodiak.toml`.
     pub(super) async fn stored_domains(&self) -> Result<Vec<String>> {
         let sql = r#"SELECT domain_id FROM domain_options

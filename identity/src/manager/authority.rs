@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::context::{AccessKey, Asker, Named, Owned, Scope, Token, Verifier};
-use kodiak_service::db::{Connection, Record};
+use kodiak_service::db::{Connection, Record, Select};
 use kodiak_service::{Error, Result};
 use quick_cache::sync::Cache;
 
@@ -182,5 +182,34 @@ impl Verifier for Identity {
     async fn project_name(&self, id: &str) -> Result<Option<String>> {
         let mut db = self.db.read().await?;
         Ok(Project::get(&mut db, id).await?.map(|project| project.name))
+    }
+
+    async fn all_projects(&self) -> Result<Option<Vec<Scope>>> {
+        let projects = Select::<Project>::new().all(&mut *self.db.read().await?).await?;
+        let scope = |project: Project| {
+            let domain = Named { id: project.domain_id.unwrap_or_default(), ..Named::default() };
+            let is_admin_project = domain.id == DEFAULT_DOMAIN && project.name == self.settings.admin_project;
+            Scope::Project { project: Owned { id: project.id, name: project.name, domain }, is_admin_project }
+        };
+        Ok(Some(projects.into_iter().filter(|project| !project.is_domain).map(scope).collect()))
+    }
+
+    async fn users_called(&self, id_or_name: &str) -> Result<Option<Vec<Owned>>> {
+        let mut db = self.db.read().await?;
+        let by_name = Select::<User>::new().equal("domain_id", DEFAULT_DOMAIN).equal("name", id_or_name);
+        let mut users = by_name.all(&mut db).await?;
+        users.extend(User::get(&mut db, id_or_name).await?);
+        drop(db);
+
+        // A directory's new user is copied only at its first login or at the next refresh.
+        if users.is_empty() && self.has_directories().await? {
+            return Ok(None);
+        }
+        let owned = |user: User| Owned {
+            id: user.id,
+            name: user.name,
+            domain: Named { id: user.domain_id, ..Named::default() },
+        };
+        Ok(Some(users.into_iter().map(owned).collect()))
     }
 }

@@ -83,8 +83,13 @@ pub fn run(arguments: Apply) -> Result<()> {
         for item in report.undeclared() {
             complain(format_args!("Not in the file: {}", printable(item)));
         }
-        if !report.undeclared().is_empty() && !arguments.prune {
+        if report.undeclared().len() > report.unprunable().len() && !arguments.prune {
             complain(format_args!("Add these to the file, or remove them with --prune."));
+        }
+        if !report.unprunable().is_empty() {
+            complain(format_args!(
+                "--prune changes only the buckets that the file names. Declare another as `NAME: {{}}` first."
+            ));
         }
     }
     ensure!(

@@ -67,6 +67,14 @@ impl Verifier for Insiders {
     async fn project_name(&self, id: &str) -> Result<Option<String>> {
         self.others.project_name(id).await
     }
+
+    async fn all_projects(&self) -> Result<Option<Vec<Scope>>> {
+        self.others.all_projects().await
+    }
+
+    async fn users_called(&self, id_or_name: &str) -> Result<Option<Vec<Owned>>> {
+        self.others.users_called(id_or_name).await
+    }
 }
 
 #[cfg(test)]

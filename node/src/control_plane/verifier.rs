@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use kodiak_service::context::{AccessKey, Token, Verifier};
+use kodiak_service::context::{AccessKey, Owned, Scope, Token, Verifier};
 use kodiak_service::{Error, Result};
 use tokio::sync::watch;
 
@@ -63,5 +63,13 @@ impl Verifier for LateVerifier {
 
     async fn project_name(&self, id: &str) -> Result<Option<String>> {
         self.unless_down(self.identity()?.project_name(id)).await
+    }
+
+    async fn all_projects(&self) -> Result<Option<Vec<Scope>>> {
+        self.unless_down(self.identity()?.all_projects()).await
+    }
+
+    async fn users_called(&self, id_or_name: &str) -> Result<Option<Vec<Owned>>> {
+        self.unless_down(self.identity()?.users_called(id_or_name)).await
     }
 }

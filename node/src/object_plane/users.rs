@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kodiak_auth::{AuthError, Authenticator, Credential, Login, Member, Principal, Request, Secret};
 use kodiak_service::Error;
-use kodiak_service::context::{Asker, Scope, Verifier};
+use kodiak_service::context::{Asker, Named, Owned, Scope, Verifier};
 
 use super::root_key::RootKey;
 use crate::config::settings::{RoleSettings, Settings};
@@ -52,16 +52,29 @@ impl Users {
         }
         Ok(Principal {
             user,
-            account: self
-                .admin_account
-                .clone()
-                .filter(|_| *is_admin_project)
-                .unwrap_or_else(|| account(&project.id)),
+            account: self.account_of(project, *is_admin_project),
             owner: has(&self.roles.owner),
             reader: has(&self.roles.reader),
             reseller_admin: administrates || has(&self.roles.reseller_admin),
             service: has(&self.roles.service),
             member: Some(Arc::new(member)),
+        })
+    }
+
+    fn account_of(&self, project: &Owned, is_admin_project: bool) -> String {
+        self.admin_account.clone().filter(|_| is_admin_project).unwrap_or_else(|| account(&project.id))
+    }
+
+    /// The names that a user would have in a project, without any permission.
+    fn possible_member(&self, scope: &Scope, user: &Owned) -> Option<Principal> {
+        let Scope::Project { project, is_admin_project } = scope else { return None };
+        let is_unique = project.domain.id == DEFAULT_DOMAIN && user.domain.id == DEFAULT_DOMAIN;
+        let names = is_unique.then(|| (project.name.clone(), user.name.clone()));
+        Some(Principal {
+            user: format!("{}:{}", project.id, user.id),
+            account: self.account_of(project, *is_admin_project),
+            member: Some(Arc::new(Member { names, roles: Vec::new() })),
+            ..Principal::default()
         })
     }
 }
@@ -140,6 +153,25 @@ impl Authenticator for Users {
             }
             _ => Ok(true),
         }
+    }
+
+    async fn possible_callers(&self, user: Option<&str>) -> Result<Option<Vec<Principal>>, AuthError> {
+        let Some(mut callers) = self.fixed.possible_callers(user).await? else { return Ok(None) };
+        let Some(keystone) = &self.keystone else { return Ok(Some(callers)) };
+        let Some(projects) = keystone.all_projects().await.map_err(refusal)? else { return Ok(None) };
+
+        // A user without an ID or a name stands for the project itself.
+        let domain = Named { id: DEFAULT_DOMAIN.into(), ..Named::default() };
+        let mut users = vec![Owned { domain, ..Owned::default() }];
+        if let Some(user) = user {
+            let Some(found) = keystone.users_called(user).await.map_err(refusal)? else { return Ok(None) };
+            users.extend(found);
+        }
+
+        for user in &users {
+            callers.extend(projects.iter().filter_map(|project| self.possible_member(project, user)));
+        }
+        Ok(Some(callers))
     }
 
     async fn is_delegated(&self, access_key: &str) -> Result<bool, AuthError> {

@@ -27,7 +27,7 @@ pub(crate) use identity::{
 };
 pub(crate) use json::minify;
 pub(crate) use parse::{MAX_BYTES, Malformed, PolicyKind};
-pub(crate) use principal::{Listed, MEMBER_PATH, account_id, account_number, is_number, member_arn};
+pub(crate) use principal::{Listed, MEMBER_PATH, account_id, account_number, is_in, is_number, member_arn};
 pub(crate) use scope::Scope;
 
 use crate::http::Client;

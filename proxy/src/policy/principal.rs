@@ -211,7 +211,7 @@ impl Principals {
 }
 
 /// An account is named by its id, its number, or its project's name where that is unique.
-fn is_in(principal: &Principal, account: &str) -> bool {
+pub(crate) fn is_in(principal: &Principal, account: &str) -> bool {
     let names = principal.member.as_ref().and_then(|member| member.names.as_ref());
     split(principal).0 == account
         || match is_number(account) {

@@ -136,4 +136,8 @@ impl Authenticator for RootKey {
     async fn is_suspended(&self, account: &str) -> Result<bool, AuthError> {
         self.accepted().current.is_suspended(account).await
     }
+
+    async fn possible_callers(&self, user: Option<&str>) -> Result<Option<Vec<Principal>>, AuthError> {
+        self.accepted().current.possible_callers(user).await
+    }
 }

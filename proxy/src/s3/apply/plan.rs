@@ -48,6 +48,8 @@ pub(super) struct BucketPlan<'a> {
     pub(super) changed: Vec<Setting>,
     pub(super) replication: Option<Box<Rules>>,
     pub(super) claims_name: bool,
+    /// About the `Deny` statements of a new policy.
+    warnings: Vec<String>,
     /// A crash can leave a new bucket out of its account's listing.
     pub(super) is_unlisted: bool,
     pub(super) owned: OwnedSettings,
@@ -213,6 +215,7 @@ impl Planner<'_> {
             changed,
             replication,
             claims_name,
+            warnings: Vec::new(),
             is_unlisted: false,
             owned,
         })
@@ -260,6 +263,8 @@ impl Planner<'_> {
     /// A `Deny` stops matching when its user is renamed, although the policy stays the same.
     async fn check_unchanged_policy(&mut self, plan: &BucketPlan<'_>) -> Result {
         if plan.changed.contains(&Setting::Policy) {
+            let bucket = plan.call.bucket();
+            self.report.warnings.extend(plan.warnings.iter().map(|it| format!("bucket {bucket}: {it}")));
             return Ok(());
         }
         let Ok(Some(policy)) = self.front.store.setting::<Policy>(&plan.after) else { return Ok(()) };
@@ -321,7 +326,11 @@ impl Planner<'_> {
                 let policy = stored::<Policy>(self.front, bucket)?;
                 let is_blocked = policy.is_public() && PublicAccessBlock::of(bucket).block_public_policy;
                 refuse_if(is_blocked, "The policy is public, and the bucket has BlockPublicPolicy enabled.")?;
-                self.iam.check_bucket_policy(self.front, &policy, &plan.call.principal).await?;
+                let old =
+                    plan.call.record.as_ref().and_then(|old| store.setting::<Policy>(old).ok().flatten());
+                let author = &plan.call.principal;
+                plan.warnings =
+                    self.iam.check_bucket_policy(self.front, &policy, old.as_deref(), author).await?;
                 plan.claims_name |= policy.allows_anonymous();
             }
             Setting::Lifecycle => {

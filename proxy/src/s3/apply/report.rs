@@ -16,6 +16,9 @@ pub struct ApplyReport {
     /// The users, keys and grants that the store has and the file lacks.
     #[serde(default)]
     pub(in crate::s3) undeclared: Vec<String>,
+    /// Those of `undeclared` that `--prune` leaves, because the file does not name their bucket.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) unprunable: Vec<String>,
     /// The declared keys that stay revoked.
     #[serde(default)]
     pub(in crate::s3) revoked: Vec<String>,
@@ -71,6 +74,11 @@ impl ApplyReport {
     /// The users, keys and grants that the store has and the file lacks, such as `user app: policy readwrite`.
     pub fn undeclared(&self) -> &[String] {
         &self.undeclared
+    }
+
+    /// Those of [`ApplyReport::undeclared`] that `--prune` leaves, because the file does not name their bucket.
+    pub fn unprunable(&self) -> &[String] {
+        &self.unprunable
     }
 
     /// For a dry run, one line for each way in which the store differs from the file.

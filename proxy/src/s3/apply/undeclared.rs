@@ -45,9 +45,9 @@ impl S3Front {
                 let Some(bucket) = bucket else { continue };
                 for (field, setting) in [("acl", Setting::Acl), ("policy", Setting::Policy)] {
                     if grants_access(setting, &bucket) {
-                        report
-                            .undeclared
-                            .push(format!("bucket {name}: {field} (declare the bucket to manage it)"));
+                        let item = format!("bucket {name}: {field} (declare the bucket to manage it)");
+                        report.unprunable.push(item.clone());
+                        report.undeclared.push(item);
                     }
                 }
                 // The file cannot correct a policy that it does not declare, so this is no mistake in the file.

@@ -56,6 +56,18 @@ impl S3Front {
         json(&findings)
     }
 
+    /// Leaves out the names that cannot be looked up, because no change of the policy would clear them.
+    async fn all_unmatched_denials(
+        &self,
+        policy: &Policy,
+        kind: PolicyKind,
+        owner: &Principal,
+    ) -> Result<Vec<String>> {
+        let mut problems = self.unmatched_denials(policy, kind, owner).await?;
+        problems.extend(Box::pin(self.review_outsiders(None, policy, None, owner)).await?.unmatched);
+        Ok(problems)
+    }
+
     async fn check_account(&self, owner: &Principal) -> Result<Vec<Finding>> {
         let account = &owner.account;
         let mut findings = Vec::new();
@@ -65,7 +77,7 @@ impl S3Front {
         for name in self.store.container_names(account).await? {
             let Some(bucket) = self.store.find_bucket(account, &name).await? else { continue };
             let problems = match self.store.setting::<Policy>(&bucket) {
-                Ok(Some(policy)) => self.unmatched_denials(&policy, PolicyKind::Bucket, owner).await?,
+                Ok(Some(policy)) => self.all_unmatched_denials(&policy, PolicyKind::Bucket, owner).await?,
                 Ok(None) => continue,
                 Err(error) => vec![format!("The policy cannot be read: {error}. Replace it.")],
             };
@@ -78,7 +90,7 @@ impl S3Front {
         for record in stored.records.entities.values() {
             if record.kind == Kind::Role {
                 let trust = compile(&record.role.trust, PolicyKind::Trust)?;
-                for problem in self.unmatched_denials(&trust, PolicyKind::Trust, owner).await? {
+                for problem in self.all_unmatched_denials(&trust, PolicyKind::Trust, owner).await? {
                     report(format!("role {}", record.name), problem);
                 }
             }

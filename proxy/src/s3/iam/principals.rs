@@ -1,6 +1,8 @@
 //! Finds the principals of `Deny` statements that match nobody.
 //!
-//! The proxy cannot look up Keystone's projects and users, so a name that could be one of them passes.
+//! A name that could be an account or a Keystone user passes here, and is left to [`outsiders`].
+
+mod outsiders;
 
 use kodiak_auth::Principal;
 
@@ -77,13 +79,14 @@ fn suggestion(records: &Records, path: &str) -> Option<String> {
 }
 
 impl S3Front {
-    /// Checks a new bucket policy. `author` is the caller that sets it.
+    /// Checks a new bucket policy, which replaces `stored`. `author` is the caller that sets it.
     pub(in crate::s3) async fn refuse_unmatched_denials(
         &self,
         policy: &Policy,
+        stored: Option<&Policy>,
         author: &Principal,
     ) -> Result {
-        match self.unmatched_denials(policy, PolicyKind::Bucket, author).await?.first() {
+        match self.refusal_of_denials(policy, stored, PolicyKind::Bucket, author).await? {
             Some(problem) => Err(Malformed(format!("Invalid principal in policy. {problem}")).into()),
             None => Ok(()),
         }
@@ -100,12 +103,37 @@ impl S3Front {
         let document = params.required_text(parameter, 1..=super::MAX_BODY).unwrap_or_default();
         let fits = crate::policy::minify(document).len() <= crate::policy::MAX_BYTES;
         let Some(policy) = compile(document, PolicyKind::Trust).ok().filter(|_| fits) else { return Ok(()) };
-        match self.unmatched_denials(&policy, PolicyKind::Trust, author).await?.first() {
+        let own = self.iam_account(account_number(&author.account)).await?;
+        let name = params.required_text("RoleName", 1..=super::MAX_BODY).unwrap_or_default();
+        let role = own.records.named(Kind::Role, name);
+        let stored = role.and_then(|role| compile(&role.role.trust, PolicyKind::Trust).ok());
+        match self.refusal_of_denials(&policy, stored.as_ref(), PolicyKind::Trust, author).await? {
             Some(problem) => {
                 Err(bad_request("MalformedPolicyDocument", format!("Invalid principal in policy. {problem}")))
             }
             None => Ok(()),
         }
+    }
+
+    /// Why a new policy is refused. Its warnings go to the log, because the APIs cannot return any.
+    async fn refusal_of_denials(
+        &self,
+        policy: &Policy,
+        stored: Option<&Policy>,
+        kind: PolicyKind,
+        author: &Principal,
+    ) -> Result<Option<String>> {
+        if let Some(problem) = self.unmatched_denials(policy, kind, author).await?.into_iter().next() {
+            return Ok(Some(problem));
+        }
+
+        let review = Box::pin(self.review_outsiders(None, policy, stored, author)).await?;
+        if review.unmatched.is_empty() {
+            for warning in review.warnings {
+                tracing::warn!(account = author.account, warning, "a policy's Deny may have no effect");
+            }
+        }
+        Ok(review.unmatched.into_iter().next())
     }
 
     /// A message for each denied principal that matches nobody.

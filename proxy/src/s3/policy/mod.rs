@@ -43,7 +43,7 @@ impl S3Front {
             ));
         }
         self.store.require_upgraded("bucket policies").await?;
-        Box::pin(self.refuse_unmatched_denials(&policy, &call.principal)).await?;
+        Box::pin(self.refuse_unmatched_denials(&policy, call.policy.as_deref(), &call.principal)).await?;
         if policy.allows_anonymous() {
             self.claim_name(call).await?;
         }

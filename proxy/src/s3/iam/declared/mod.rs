@@ -111,15 +111,20 @@ impl IamPlan {
         }
     }
 
-    /// A policy may deny a user that the same file creates.
+    /// A policy may deny a user that the same file creates. It replaces `stored`. Returns warnings.
     pub(in crate::s3) async fn check_bucket_policy(
         &self,
         front: &S3Front,
         policy: &Policy,
+        stored: Option<&Policy>,
         author: &Principal,
-    ) -> Result {
+    ) -> Result<Vec<String>> {
         let problems = self.unmatched_denials(front, policy, author).await?;
-        problems.into_iter().next().map_or(Ok(()), |problem| Err(S3Error::invalid_request(problem)))
+        let review = Box::pin(front.review_outsiders(Some(&self.records), policy, stored, author)).await?;
+        match problems.into_iter().chain(review.unmatched).next() {
+            Some(problem) => Err(S3Error::invalid_request(problem)),
+            None => Ok(review.warnings),
+        }
     }
 
     /// A message for each principal that a bucket policy denies, and that would match nobody.
@@ -334,6 +339,18 @@ impl S3Front {
                 return Err(trust.error(problem));
             }
             plan.report_denials(&format!("role {name}"), Some(trust), problems, report)?;
+            if is_unchanged {
+                continue;
+            }
+
+            let old = before.named(Kind::Role, name);
+            let stored = old.and_then(|old| compile(&old.role.trust, PolicyKind::Trust).ok());
+            let review =
+                Box::pin(self.review_outsiders(Some(&plan.records), &policy, stored.as_ref(), owner)).await?;
+            if let Some(problem) = review.unmatched.first() {
+                return Err(trust.error(problem));
+            }
+            report.warnings.extend(review.warnings.iter().map(|warning| format!("role {name}: {warning}")));
         }
         Ok(())
     }
