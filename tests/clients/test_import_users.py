@@ -6,7 +6,7 @@ import zipfile
 
 import pytest
 from accounts import KEY, outcome, running
-from callers import DENIED, SELF, Caller, allow, deny, trust, unique
+from callers import DENIED, SELF, Caller, allow, deny, policy, trust, unique
 from conftest import KODIAK, connect, down, kodiak, up
 
 SECRET = "secret/of+MinIO ä"
@@ -201,6 +201,32 @@ def test_an_upload_keeps_its_tags_and_publishes_nothing(run, admin):
     assert outcome(s3.put_object, **place | {"Key": "plain"}, **options[1]) == DENIED
     admin.iam.untag_user(UserName="uploader", TagKeys=["minio-compatible"])
     assert [outcome(s3.put_object, **place, **it) for it in options] == [DENIED, DENIED]
+
+
+def test_explain_follows_the_rules_of_minio(run, admin):
+    def explain(action, *resource):
+        answer = json.loads(admin.key_command("explain", "--json", "user/asker", f"s3:{action}", *resource).stdout)
+        return answer["allowed"], "minio-compatible" in answer["reason"]
+
+    bucket = admin.bucket()
+    place = {"Bucket": bucket, "Key": "k"}
+    admin.s3.put_object(**place, Tagging="kind=scan")
+    run(export("asker", allow("s3:PutObject")))
+    s3 = holder(admin, "asker").s3
+    assert outcome(s3.list_buckets) == DENIED and explain("ListAllMyBuckets") == (False, False)
+
+    tagged = allow("s3:GetObject", StringEquals={"s3:ExistingObjectTag/kind": "scan"})
+    more = policy(allow(["s3:ListBucket", "s3:GetObjectAttributes"]), tagged)
+    admin.iam.put_user_policy(UserName="asker", PolicyName="more", PolicyDocument=more)
+    for has_tag in True, False:
+        assert (outcome(s3.list_buckets) == "ok") == has_tag
+        assert explain("ListAllMyBuckets") == (has_tag, has_tag)
+        assert (outcome(s3.get_object_attributes, **place, ObjectAttributes=["ETag"]) == DENIED) == has_tag
+        assert explain("GetObjectAttributes", f"{bucket}/k") == (not has_tag, has_tag)
+        assert explain("GetObject", f"{bucket}/k") == (True, has_tag)
+        for action in "PutObjectTagging", "PutObjectAcl":
+            assert explain(action, f"{bucket}/k") == (False, has_tag)
+        admin.iam.untag_user(UserName="asker", TagKeys=["minio-compatible"])
 
 
 def test_a_user_sees_only_its_own_buckets(run, admin):

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use http::{HeaderMap, Method};
 use serde::Deserialize;
 
-use super::Check;
 use super::facts::Facts;
+use super::{Check, minio};
 use crate::access::{self, Object, Verdict};
 use crate::http::RequestBody;
 use crate::policy::Action;
@@ -134,11 +134,28 @@ impl S3Front {
             &check.resource(&call),
             &Facts::new(&self.store, &call, check),
         );
+        let mut is_allowed = reason.verdict() == Verdict::Allowed;
+        let mut text = reason.to_string();
+        if let Some(exception) = Box::pin(self.minio_exception(&call, check, reason.verdict())).await? {
+            is_allowed = exception.is_allowed;
+            text = format!("{text} {}", exception.reason);
+        } else if reason.verdict() == Verdict::NotGranted && self.may_be_initiator(&call, action) {
+            text += " The caller may still do this for an upload that it has started itself.";
+        }
         json(&serde_json::json!({
             "caller": if call.is_anonymous() { "anonymous" } else { call.caller_name() },
-            "allowed": reason.verdict() == Verdict::Allowed,
-            "reason": reason.to_string(),
+            "allowed": is_allowed,
+            "reason": text,
         }))
+    }
+
+    /// See [`S3Front::authorize_part`].
+    fn may_be_initiator(&self, call: &Call, action: Action) -> bool {
+        matches!(action, Action::ListMultipartUploadParts | Action::AbortMultipartUpload)
+            && call.has_policies()
+            && !call.is_anonymous()
+            && !minio::applies(call)
+            && self.permit(call, Action::PutObject, call.key()).is_ok()
     }
 
     async fn holder_in_question(&self, asker: &Call, question: &Question) -> Result<Holder, S3Error> {

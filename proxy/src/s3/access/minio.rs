@@ -11,7 +11,7 @@
 use kodiak_storage_api::{ListQuery, Page};
 
 use super::Check;
-use crate::access::Verdict;
+use crate::access::{Object, Verdict};
 use crate::policy::{Action, Fact, MINIO_TAG};
 use crate::s3::S3Front;
 use crate::s3::call::Call;
@@ -34,7 +34,65 @@ pub(super) fn ignores_tags(call: &Call, action: Action) -> bool {
         && call.policies_use(Fact::ExistingTags, action)
 }
 
+/// What these rules change about the verdict of the policies, for `kodiak key explain`.
+pub(super) struct Exception {
+    pub(super) is_allowed: bool,
+    pub(super) reason: String,
+}
+
+impl Exception {
+    fn new(verdict: Verdict, rule: &str) -> Exception {
+        Exception {
+            is_allowed: verdict == Verdict::Allowed,
+            reason: format!("But the user has the tag {MINIO_TAG}, so {rule}."),
+        }
+    }
+}
+
 impl S3Front {
+    /// `verdict` is that of the policies for `check`.
+    pub(super) async fn minio_exception(
+        &self,
+        call: &Call,
+        check: Check<'_>,
+        verdict: Verdict,
+    ) -> Result<Option<Exception>, S3Error> {
+        use Action::*;
+        if !applies(call) {
+            return Ok(None);
+        }
+
+        let allows = |check: Check<'_>| check.decide(&self.store, call) == Verdict::Allowed;
+        let may_upload = || allows(Check { action: PutObject, object: Object::New, ..check });
+        let needs_tags = |read| call.policies_use(Fact::ExistingTags, read) && !allows(Check::of(call, read));
+        let read = if check.version.is_some() { GetObjectVersion } else { GetObject };
+
+        let (verdict, rule) = match (check.action, verdict) {
+            (ListAllMyBuckets, Verdict::NotGranted) => {
+                match self.permitted_buckets(call, ListQuery { limit: 1, ..ListQuery::default() }).await {
+                    Ok(_) => (Verdict::Allowed, "ListBuckets shows the buckets that it may list or locate"),
+                    Err(error) if error.status.is_client_error() => return Ok(None),
+                    Err(error) => return Err(error),
+                }
+            }
+            (PutObjectTagging, Verdict::NotGranted) if may_upload() => {
+                (verdict, "it may set tags as part of an upload")
+            }
+            (PutObjectAcl, Verdict::NotGranted) if may_upload() => {
+                (verdict, "an upload with an ACL succeeds, and the ACL is ignored")
+            }
+            (GetObject | GetObjectVersion, Verdict::Allowed) if needs_tags(check.action) => {
+                (verdict, "a grant that depends on the object's tags does not let it copy the object")
+            }
+            (GetObjectAttributes | GetObjectVersionAttributes, Verdict::Allowed) if needs_tags(read) => (
+                Verdict::NotGranted,
+                "it also needs a grant to read that does not depend on the object's tags",
+            ),
+            _ => return Ok(None),
+        };
+        Ok(Some(Exception::new(verdict, rule)))
+    }
+
     pub(in crate::s3) fn filters_buckets(&self, call: &Call) -> bool {
         applies(call)
             && Check::of(call, Action::ListAllMyBuckets).decide(&self.store, call) == Verdict::NotGranted
