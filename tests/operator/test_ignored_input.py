@@ -79,14 +79,20 @@ def test_a_misspelt_external_store_is_refused(new_node, root):
     node.configure("chunks.store.offsite", kind="folder", path=str(root / "away")).restart()
     cinder = node.cinder(node.admin_token())
     volume = cinder("POST", "/volumes", json={"volume": {"size": 1}}).json()["volume"]["id"]
+    kind = cinder("POST", "/types", json={"volume_type": {"name": "kept"}}).json()["volume_type"]["id"]
+    specs = f"/types/{kind}/extra_specs"
 
     for name in ("ofsite", "Off-Site", "offsiet"):
         for path, body in [
             ("/backups", {"backup": {"volume_id": volume, "container": name}}),
             (f"/volumes/{volume}/metadata", {"metadata": {"backup_container": name}}),
             ("/volumes", {"volume": {"size": 1, "metadata": {"backup_container": name}}}),
+            ("/types", {"volume_type": {"name": "other", "extra_specs": {"backup:container": name}}}),
+            (specs, {"extra_specs": {"backup:container": name}}),
         ]:
             refused = cinder.send("POST", path, json=body)
             assert refused.status_code == 400 and "nearly the external store offsite" in refused.text, path
+        assert cinder.send("PUT", f"{specs}/backup:container", json={"backup:container": name}).status_code == 400
     for name in ("offsite", "records"):
+        cinder("POST", specs, json={"extra_specs": {"backup:container": name}})
         cinder("POST", f"/volumes/{volume}/metadata", json={"metadata": {"backup_container": name}})

@@ -90,6 +90,7 @@ async fn add_extra(
 ) -> Result<Json<Value>> {
     call.permit()?;
     let specs = extra_specs.checked()?;
+    volumes.check_container_of_type(&specs)?;
     let add = |kind: &mut VolumeType| {
         kind.extra_specs.extend(specs.clone());
         Ok(())
@@ -109,6 +110,7 @@ async fn set_extra(
     if specs.len() != 1 || !specs.contains_key(&key) {
         return Err(Error::invalid("Request body and URI mismatch"));
     }
+    volumes.check_container_of_type(&specs)?;
     let set = |kind: &mut VolumeType| {
         kind.extra_specs.extend(specs.clone());
         Ok(())

@@ -179,6 +179,7 @@ async fn create(
         encryption: Attributes::new(),
         created_at: Timestamp::now(),
     };
+    volumes.check_container_of_type(&kind.extra_specs)?;
     let mut db = volumes.db.write().await?;
     kind.insert(&mut db).await?;
     db.commit().await?;

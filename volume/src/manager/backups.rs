@@ -205,6 +205,12 @@ impl Volumes {
         }
     }
 
+    /// Applies [`Volumes::check_container`] to the extra specs of a volume type.
+    pub(crate) fn check_container_of_type(&self, specs: &Attributes) -> Result<()> {
+        let container = specs.get(crate::model::CONTAINER_OF_TYPE).and_then(|value| value.as_str());
+        container.map_or(Ok(()), |container| self.check_container(container))
+    }
+
     /// The store elsewhere that a container is.
     fn elsewhere(&self, container: &str) -> Option<String> {
         self.chunks.stores().contains_key(container).then(|| container.to_owned())
