@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from botocore.exceptions import ClientError
 from framework import run, wait_until
+from framework.guide import blocks
 from framework.prediction import Disk, destroy, killed, pulled
 from framework.workloads import Churn, Ledger
 from mixed_disks import Machine, holders, refusal
@@ -45,6 +46,29 @@ def classes(site):
     for current in site.s3.list_objects_v2(**B).get("Contents", []):
         assert current["StorageClass"] == found[current["Key"]][0]
     return found
+
+
+def test_the_class_of_the_guide_works_with_aws_s3_cp(site, root):
+    def upload():
+        (root / "raw.tar").write_bytes(LARGE)
+        commands = blocks("moving-data.md", "Choose a class for one object", "sh")[0]
+        keys = {"AWS_ACCESS_KEY_ID": site.keys[0], "AWS_SECRET_ACCESS_KEY": site.keys[1]}
+        variables = keys | {"AWS_ENDPOINT_URL": site.url, "AWS_EC2_METADATA_DISABLED": "true"}
+        assert commands.startswith("aws s3 cp ")
+        return run("sh", "-ec", f"cd {root}; {commands}", **variables).stdout.splitlines()[-1]
+
+    site.create("photos")
+    site.run("cluster policy add bulk --replicas 3")
+    assert upload() == '"BULK"'
+    site.run("cluster policy add standard-ia --erasure 2+1")
+    assert upload() == '"STANDARD_IA"'
+
+
+def test_a_policy_that_is_named_like_an_archive_gets_a_warning(site):
+    for name, is_archive in ("Glacier", True), ("deep-archive", True), ("glacier-ir", False):
+        done = site.node.cli("cluster", "policy", "add", name, "--replicas", 3)
+        assert ("--force-glacier-transfer" in done.stderr) == is_archive
+    assert "The policy deep-archive is the storage class DEEP_ARCHIVE" in site.start().node.log_text()
 
 
 def appearance(site):

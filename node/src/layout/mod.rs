@@ -49,6 +49,17 @@ pub struct PolicyLayout {
     data_disks: usize,
 }
 
+/// A warning if S3 clients take the storage class of a policy with this name for one of AWS's archives.
+pub fn archive_class_warning(policy: &str) -> Option<String> {
+    let class = policy.to_uppercase().replace('-', "_");
+    matches!(class.as_str(), "GLACIER" | "DEEP_ARCHIVE").then(|| {
+        format!(
+            "The policy {policy} is the storage class {class}, whose objects `aws s3 cp` and `aws s3 sync` skip \
+             unless they get --force-glacier-transfer. Name it standard-ia or glacier-ir instead."
+        )
+    })
+}
+
 /// `1 disk` or `2 disks`.
 pub fn count(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })

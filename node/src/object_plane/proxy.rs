@@ -43,6 +43,11 @@ impl Proxy {
         sources: Arc<Sources>,
     ) -> Result<Proxy> {
         let (proxy, key) = (&settings.proxy, key_bytes(settings)?);
+        for (_, policy) in store.policies().iter() {
+            if let Some(warning) = crate::layout::archive_class_warning(&policy.name) {
+                tracing::warn!("{warning}");
+            }
+        }
         let users = Arc::new(Users {
             fixed: sources.root_key.clone(),
             keystone,

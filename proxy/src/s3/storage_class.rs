@@ -15,6 +15,8 @@ use crate::store::{DataLocation, OpenObject, Stored, data_policy};
 
 pub(super) const HEADER: &str = "x-amz-storage-class";
 pub(super) const STANDARD: &str = "STANDARD";
+/// The policy that a first start gives the hard disks of a node that also has SSDs.
+const BULK: &str = "bulk";
 
 /// The storage class of a policy.
 fn class_of(policies: &Policies, policy: PolicyIndex) -> String {
@@ -28,6 +30,8 @@ fn class_of(policies: &Policies, policy: PolicyIndex) -> String {
 fn find<'p>(policies: &'p Policies, class: &str) -> Option<(PolicyIndex, &'p PolicyLabel)> {
     match class {
         STANDARD => policies.find(policies.name(policies.default_index())),
+        // `aws s3 cp` and Terraform accept only the names of AWS's classes.
+        "STANDARD_IA" => policies.find("standard-ia").or_else(|| policies.find(BULK)),
         _ if class.bytes().any(|byte| byte.is_ascii_lowercase()) => None,
         _ => policies.find(&class.replace('_', "-")),
     }

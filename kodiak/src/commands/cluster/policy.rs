@@ -8,7 +8,7 @@ use kodiak_cluster::{Change, ClusterMap, NewPolicy, Policy, PolicyUpdate};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::operator::Operator;
-use kodiak_node::output::say;
+use kodiak_node::output::{complain, say};
 use kodiak_storage_api::{ErasureCode, Mode, Protection};
 use serde_json::{Value, json};
 
@@ -232,6 +232,7 @@ fn describe_json(map: &Listing, index: usize) -> Result<Value> {
 fn add(arguments: Add) -> Result<()> {
     let Add { name, replicas, erasure, class, mode, default, part_power, force, data } = arguments;
     kodiak_storage_api::check_policy_name(&name).map_err(anyhow::Error::msg)?;
+    warn_of_archive_class(&name);
     let protection = erasure.map_or(Protection::Replicated, Protection::Erasure);
     let new =
         NewPolicy { name, protection, replicas: replicas.unwrap_or_default(), part_power, default, mode };
@@ -250,10 +251,19 @@ fn set(arguments: Set) -> Result<()> {
         rename.is_some() || deprecated.is_some() || default,
         "nothing to change: specify --name, --deprecated or --default"
     );
+    if let Some(name) = &rename {
+        warn_of_archive_class(name);
+    }
     let mut operator = open(data)?;
     let update = PolicyUpdate { name: rename.clone(), deprecated, default };
     operator.change(Change::SetPolicy { name: name.clone(), update })?;
     show(&operator, &rename.unwrap_or(name))
+}
+
+fn warn_of_archive_class(name: &str) {
+    if let Some(warning) = kodiak_node::layout::archive_class_warning(name) {
+        complain(format_args!("Warning: {warning}"));
+    }
 }
 
 pub(super) fn show(operator: &Operator, name: &str) -> Result<()> {
