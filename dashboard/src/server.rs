@@ -269,9 +269,13 @@ fn page(build: Handler<Page>) -> MethodRouter<Arc<App>> {
 }
 
 async fn open_form(cx: Context) -> Result<Html> {
-    let (form, name, notice) =
-        tokio::join!(resource::form(cx.clone()), names::unique(&cx), declared::form_notice(&cx));
-    Ok(Html::of(&form?.named(name).notice(notice)))
+    let (form, name, declared, taken) = tokio::join!(
+        resource::form(cx.clone()),
+        names::unique(&cx),
+        declared::form_notice(&cx),
+        crate::pages::bucket_settings::taken_name::form_notice(&cx),
+    );
+    Ok(Html::of(&form?.named(name).notices([taken, declared])))
 }
 
 /// The form is built again, so its fields and its target never come from the browser.

@@ -249,6 +249,23 @@ def test_saving_claims_a_free_bucket_name_and_works_with_a_taken_one(ui, user, c
         assert requests.options(f"{user.urls['s3']}/{name}/key", headers=preflight).status_code == 200
 
 
+def test_the_website_form_warns_of_a_name_that_reaches_another_account(ui, user, cloud):
+    s3, other = user.s3(), cloud.member().s3()
+    own, taken = f"own-{user.project_id}", f"taken-{user.project_id}"
+    s3.create_bucket(Bucket=taken)
+    for client, name in (s3, own), (other, taken):
+        client.create_bucket(Bucket=name)
+        client.put_bucket_website(Bucket=name, WebsiteConfiguration={"IndexDocument": {"Suffix": "index.html"}})
+
+    for name, count in (own, 0), (taken, 1):
+        ui.goto(f"/buckets/{name}?tab=settings")
+        press(ui, "Static website")
+        form = ui.page.get_by_role("dialog")
+        expect(form.get_by_label("Index document")).to_be_visible()
+        expect(form.get_by_text("Another account has claimed this bucket name")).to_have_count(count)
+    expect(form).to_contain_text(f"AUTH_{user.project_id}__{taken}")
+
+
 def test_buckets_named_like_swift_paths_have_settings(ui, user):
     s3 = user.s3()
     for name in ("healthcheck", "v1", "v1.0", "auth"):

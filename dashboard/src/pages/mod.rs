@@ -7,7 +7,7 @@ pub mod audit;
 pub mod backups;
 pub mod batch;
 mod batch_forms;
-mod bucket_settings;
+pub(crate) mod bucket_settings;
 mod bucket_transfers;
 pub mod buckets;
 mod chart;

@@ -50,8 +50,16 @@ impl Target {
         let key = if self.key.is_empty() { String::new() } else { format!("/{}", encode(&self.key)) };
         // The qualified name works if another account holds the bare name, and is never one of Swift's paths, such as
         // `/healthcheck`. The proxy still claims the bare name if it is free.
-        let account = self.owner.as_ref().map(|owner| format!("AUTH_{owner}__")).unwrap_or_default();
-        format!("/{account}{}{key}", self.bucket)
+        format!("/{}{}{key}", self.qualifier(), self.bucket)
+    }
+
+    fn qualifier(&self) -> String {
+        self.owner.as_ref().map(|owner| format!("AUTH_{owner}__")).unwrap_or_default()
+    }
+
+    /// The name that reaches this bucket from any account.
+    pub fn qualified_bucket(&self) -> String {
+        self.qualifier() + &self.bucket.0
     }
 
     pub fn call(&self, method: Method) -> Call {

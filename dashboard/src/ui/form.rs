@@ -23,7 +23,7 @@ pub struct Form {
     /// The name of the resource that the form acts on.
     subject: String,
     note: Option<Text>,
-    notice: Option<Html>,
+    notices: Vec<Html>,
     button: Text,
     is_dangerous: bool,
     fields: Vec<Field>,
@@ -76,7 +76,7 @@ impl Form {
             title,
             subject: String::new(),
             note: None,
-            notice: None,
+            notices: Vec::new(),
             button: title,
             is_dangerous: false,
             fields: Vec::new(),
@@ -107,8 +107,8 @@ impl Form {
     }
 
     /// Shown above everything else.
-    pub fn notice(self, notice: Option<Html>) -> Form {
-        Form { notice, ..self }
+    pub fn notices(self, notices: impl IntoIterator<Item = Option<Html>>) -> Form {
+        Form { notices: notices.into_iter().flatten().collect(), ..self }
     }
 
     /// Marks the action as destructive.

@@ -8,6 +8,7 @@ mod notifications;
 mod protection;
 mod replication;
 mod rules;
+pub mod taken_name;
 mod website;
 
 pub use access::{Exposure, status};

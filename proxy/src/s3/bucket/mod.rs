@@ -27,6 +27,10 @@ use crate::http::{RequestBody, empty};
 use crate::policy::{Action, Scope};
 use crate::store::{BucketNames, StoreError};
 
+/// Makes HeadBucket return [`NAME_TAKEN`] if unsigned requests for the bucket's name reach another account.
+const ASK_NAME: &str = "x-kodiak-check-name";
+const NAME_TAKEN: &str = "x-kodiak-name-taken";
+
 /// Most buckets of one page.
 const MAX_BUCKETS: usize = 10_000;
 
@@ -159,10 +163,18 @@ impl S3Front {
 
     pub(super) async fn head_bucket(&self, call: &Call) -> Answer {
         self.bucket_record(call).await?;
-        let builder = Response::builder()
+        let mut builder = Response::builder()
             .header("x-amz-bucket-region", &self.settings.region)
             .header("content-type", "application/xml")
             .header("content-length", 0);
+        // A request with the qualified name is never refused for a taken name, so the dashboard has to ask.
+        if call.headers.contains_key(ASK_NAME)
+            && !call.is_anonymous()
+            && let Some(holder) = Box::pin(self.store.named_bucket(call.bucket())).await?
+            && crate::access::account_of(&holder) != call.account()
+        {
+            builder = builder.header(NAME_TAKEN, "true");
+        }
         Ok(builder.body(empty())?)
     }
 
