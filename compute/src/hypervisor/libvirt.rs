@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{CString, c_int, c_void};
 use std::ptr;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
@@ -24,6 +24,9 @@ use super::xen::Machine;
 use crate::model::guest::{Diagnostics, DiskCounters, NicCounters, ServerId};
 
 type VirtResult<T> = std::result::Result<T, VirtError>;
+
+/// Well below the interval of heartbeats, which wait for [`Libvirt::probe`].
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Keeps one connection, and replaces it after libvirtd restarts.
 pub struct Libvirt {
@@ -54,15 +57,19 @@ impl Libvirt {
 
     pub async fn connect(&self) -> Result<Connection> {
         let (uri, current) = (self.uri.clone(), self.current.clone());
-        blocking(move || {
-            let mut current = current.lock();
-            // Only a call reveals that the daemon has gone.
-            if let Some(connection) = current.as_ref().filter(|open| open.0.0.get_hostname().is_ok()) {
-                return Ok(connection.clone());
-            }
-            Ok(current.insert(open(&uri)?).clone())
-        })
-        .await
+        blocking(move || reuse_or_open(&mut current.lock(), &uri)).await
+    }
+
+    /// Fails if libvirtd is gone. One that is only slow passes, because its host must not be evacuated for that.
+    pub(super) async fn probe(&self) -> Result<()> {
+        let uri = self.uri.clone();
+        let current = self.current.clone();
+        // A libvirtd that hangs holds the lock, and must not collect a thread for each probe.
+        let probe = blocking(move || match current.try_lock_for(PROBE_TIMEOUT) {
+            Some(mut current) => reuse_or_open(&mut current, &uri).map(drop),
+            None => Ok(()),
+        });
+        tokio::time::timeout(PROBE_TIMEOUT, probe).await.unwrap_or(Ok(()))
     }
 
     /// A connection for one long call. libvirtd limits the calls in progress on each connection.
@@ -70,6 +77,14 @@ impl Libvirt {
         let uri = self.uri.clone();
         blocking(move || open(&uri)).await
     }
+}
+
+fn reuse_or_open(current: &mut Option<Connection>, uri: &str) -> Result<Connection> {
+    // Only a call reveals that the daemon has gone.
+    if let Some(connection) = current.as_ref().filter(|open| open.0.0.get_hostname().is_ok()) {
+        return Ok(connection.clone());
+    }
+    Ok(current.insert(open(uri)?).clone())
 }
 
 fn open(uri: &str) -> Result<Connection> {

@@ -268,9 +268,12 @@ impl Hypervisor {
         self.0.driver
     }
 
-    /// The machine's resources. It does not start the host.
+    /// The machine's resources. It does not start the host, and fails if the libvirtd of a running host is gone.
     pub async fn inventory(&self) -> Result<Inventory> {
         self.0.read_version().await?;
+        if self.0.instance().is_some() {
+            self.0.libvirt.probe().await?;
+        }
         self.describe_machine().await
     }
 

@@ -29,6 +29,10 @@ impl Libvirt {
         match *self {}
     }
 
+    pub(super) async fn probe(&self) -> Result<()> {
+        match *self {}
+    }
+
     pub async fn connect_separately(&self) -> Result<Connection> {
         match *self {}
     }

@@ -5,6 +5,7 @@ mod definitions;
 mod hardware;
 mod lab;
 mod migration;
+mod outage;
 mod peers;
 mod real;
 mod real_hardware;
