@@ -146,6 +146,19 @@ def test_deleted_rules_still_make_copies_private_and_send_nothing_else(near, far
     assert {key: len(versions) for key, versions in far.versions().items()} == dict.fromkeys(published, 1)
 
 
+@pytest.mark.parametrize("is_created_again", [False, True])
+def test_a_deleted_bucket_still_makes_its_copies_private(near, far, mock, published, is_created_again):
+    with outage(mock):
+        for key, version in published.items():
+            near.s3.delete_object(**B, Key=key, VersionId=version)
+        near.s3.delete_bucket(**B)
+        if is_created_again:
+            near.create(versioned=True)
+            near.put("kept", ACL="public-read")
+    wait_until("the copies are private", lambda: public_keys(far) == [])
+    assert {key: len(versions) for key, versions in far.versions().items()} == dict.fromkeys(published, 1)
+
+
 def test_disabled_rules_make_copies_private(near, far, published):
     near.replicate({"Status": "Disabled"})
     withdraw(near, published)

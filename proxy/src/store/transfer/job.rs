@@ -67,6 +67,8 @@ pub(super) struct State {
     pub(super) withdrawals: Withdrawals,
     /// Known once the job has reached its target. It outlasts the rules.
     pub(super) target_is_kodiak: Option<bool>,
+    /// How the target knows the bucket. It outlasts the bucket.
+    pub(super) source_identity: String,
     /// A digest of the bucket's settings that limit public ACLs, for which `pass` was scheduled.
     pub(super) restrictions: Option<String>,
     /// Whether the target also gets the versions that came from it and that it no longer has.

@@ -1,19 +1,19 @@
 //! Keeps the changes that make copies private when their queue entries are dropped.
 //!
-//! That happens above `max_backlog`, and when a bucket's rules are deleted or get another target. A pass makes up for
-//! every other change, but it cannot find a version that has been deleted.
+//! That happens above `max_backlog`, when a bucket or its rules are deleted, and when the rules get another target. A pass
+//! makes up for every other change, but it cannot find a version that has been deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kodiak_storage_api::Directory;
+use kodiak_storage_api::{Directory, Timestamp};
 use tokio::time::sleep;
 
 use super::feed::{CHANGES, entry_time};
 use super::queue::Cursor;
 use super::sender::{Sender, Task};
-use super::{Approval, Change, Link, Replication, Rules};
+use super::{Approval, Change, Link, Replication, Rules, identity};
 use crate::store::transfer::job::Job;
 use crate::store::transfer::remote::Result;
 use crate::store::transfer::table::{JobId, PAGE};
@@ -38,6 +38,34 @@ impl Job {
         let entry = NewObject { headers: vec![(CHANGES.into(), encode(&changes)?)], ..NewObject::reserved() };
         table.create(&self.store).await?;
         table.put(&self.store, name, entry, Bytes::new(), Precondition::None).await
+    }
+
+    /// Empties the queue of a deleted bucket, whose changes have all taken effect or never will.
+    async fn drop_decided_entries(&self, cursor: &mut Cursor) -> Stored<()> {
+        loop {
+            let names = cursor.first(&self.store, PAGE).await?;
+            let mut has_dropped = false;
+            for name in names {
+                let Some(changes) = self.changes(&name).await? else { continue };
+                self.keep_withdrawals(&name, changes).await?;
+                self.id.queue().remove(&self.store, &name, Precondition::None).await?;
+                has_dropped = true;
+            }
+            if !has_dropped {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Takes the place of the job's bucket after that was deleted. No version is found in it.
+    fn empty_bucket(&self) -> Arc<Directory> {
+        Arc::new(Directory {
+            name: self.bucket.clone(),
+            created: Timestamp::ZERO,
+            deleted: Timestamp::ZERO,
+            policy: self.id.policy,
+            headers: Default::default(),
+        })
     }
 
     /// The names of the oldest kept entries.
@@ -86,8 +114,8 @@ impl Sender {
     }
 
     /// A sender that selects no version, so it can only make copies private.
-    fn without_rules(job: &Job, bucket: Arc<Directory>, rules: Rules) -> Result<Sender> {
-        let link = Link { claims_target: false, ..Link::of(&bucket, &rules) };
+    fn without_rules(job: &Job, bucket: Arc<Directory>, source: String, rules: Rules) -> Result<Sender> {
+        let link = Link { source, claims_target: false, ..Link::of(&bucket, &rules) };
         // A version that was queued stays selected by its job's id.
         let other_job = JobId { id: "ended".into(), policy: job.id.policy };
         Ok(Sender {
@@ -120,11 +148,16 @@ pub(in crate::store::transfer) async fn finish_withdrawals(job: &Job) -> Stored<
     let (state, _) = job.read().await?;
     let Some(is_kodiak) = state.target_is_kodiak else { return Ok(()) };
     let (account, name) = job.names();
-    let Some(bucket) = job.store.find_bucket(account, name).await? else { return Ok(()) };
+    // Another bucket may have been created with the same name.
+    let bucket =
+        job.store.find_bucket(account, name).await?.filter(|it| identity(it) == state.source_identity);
 
     if job.id.queue().exists(&job.store).await? {
         let mut cursor = Cursor::new(job.id.queue(), &state);
-        while Box::pin(job.drop_entries(bucket.policy, &mut cursor)).await? {}
+        match &bucket {
+            Some(bucket) => while Box::pin(job.drop_entries(bucket.policy, &mut cursor)).await? {},
+            None => Box::pin(job.drop_decided_entries(&mut cursor)).await?,
+        }
     }
 
     let rules = Rules {
@@ -134,7 +167,8 @@ pub(in crate::store::transfer) async fn finish_withdrawals(job: &Job) -> Stored<
         document: String::new(),
         approval: Some(Approval::default()),
     };
-    let sender = Sender::without_rules(job, bucket, rules);
+    let bucket = bucket.unwrap_or_else(|| job.empty_bucket());
+    let sender = Sender::without_rules(job, bucket, state.source_identity, rules);
     let send = |change: Change, since: u64| {
         let sender = &sender;
         async move {

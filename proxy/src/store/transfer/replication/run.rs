@@ -156,6 +156,7 @@ impl Sender {
             state.follow(&self.replication);
             state.follow_target(&target, now);
             state.target_is_kodiak = Some(self.replication.rules.is_kodiak);
+            state.source_identity = super::identity(&self.bucket);
             if state.sends_acls {
                 state.withdrawals.cover(&self.replication.rules);
             }
