@@ -7,7 +7,7 @@ use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Change, Loss, Protection, Replication};
+use super::{Change, Loss, Protection, Replication, identity};
 use crate::access::{Acl, OBJECT_ACL, OBJECT_OWNER, ObjectOwner};
 use crate::http::Payload;
 use crate::large;
@@ -108,7 +108,16 @@ impl Sender {
     /// A version's record, unless it has been deleted or no rule selects it.
     pub(super) async fn selected(&self, source: &Source<'_>, id: VersionId) -> Result<Option<ObjectRecord>> {
         let record = optional(Box::pin(self.job.store.own_record(&source.state, id)).await)?;
-        Ok(record.filter(|record| self.replication.selects(source.name, record)))
+        let Some(record) = record.filter(|record| self.replication.selects(source.name, record)) else {
+            return Ok(None);
+        };
+
+        // A job outlives its bucket for a moment, and must not send what a new bucket of that name holds.
+        let was_queued = self.replication.entry(&record).is_some();
+        if !was_queued && identity(&*self.current_bucket().await?) != identity(&self.bucket) {
+            return Ok(None);
+        }
+        Ok(Some(record))
     }
 
     /// What the target should hold of a version.
