@@ -162,6 +162,12 @@ impl Sources {
         findings.extend(stalled.map(|it| Code::BACKFILL_STALLED.finding(it)));
         findings.extend(compactions.map(|it| Code::COMPACTION_FAILING.finding(it)));
         findings.extend(self.losses.problems().into_iter().map(|it| Code::RECORDS_LOST.finding(it)));
+        findings.extend(self.node.lacking_segments().first().map(|segment| {
+            Code::OBJECTS_LOST.finding(format!(
+                "{} is missing or cut short. Before you delete any lost object, put that file back and restart the node",
+                segment.display()
+            ))
+        }));
         findings.extend(indexes.map(|it| Code::INDEX_PATH_UNUSABLE.finding(it)));
         findings
     }

@@ -105,6 +105,7 @@ fn check(slot: &Slot) {
     }
     if slot.health.is_ok() {
         device.ceiling.keep_ahead(&device.shared.clock);
+        device.note_log_end();
     }
 }
 

@@ -339,7 +339,8 @@ impl Summary {
                 let message = format!(
                     "Device {name} of node {node} was rolled back, and has no vote until it is backfilled. Bring back \
                      any node or disk that is down. If that is impossible, or the backfill still does not start, run \
-                     `kodiak device accept {name}` on {node}, which can bring back outdated objects."
+                     `kodiak device accept {name}` on {node}, which can bring back outdated objects. That also helps if \
+                     only the disk's position.json is an older copy."
                 );
                 self.add(Code::DEVICE_ROLLED_BACK, message);
             }

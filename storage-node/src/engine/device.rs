@@ -1,7 +1,7 @@
 //! One device: its volumes, its index, and the thread that writes them.
 
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use crate::account_container::directories::Directories;
 use crate::engine::apply::Applier;
 use crate::engine::compact::{Cut, is_referenced};
+use crate::engine::coverage::Coverage;
 use crate::engine::deadline::Purpose;
 use crate::engine::devices::Devices;
 use crate::engine::folder::{Folder, VOLUMES};
@@ -21,6 +22,7 @@ use crate::engine::group::{Done, Request};
 use crate::engine::health::Failure;
 use crate::engine::index::{Index, IndexMemory, is_damaged, is_kept_closed};
 use crate::engine::index_location::IndexSettings;
+use crate::engine::log_end::LogEnd;
 use crate::engine::log_identity::LogIdentity;
 use crate::engine::recover::{self, Checkpoint, Replayed};
 use crate::engine::reserve::Reserve;
@@ -69,6 +71,7 @@ pub struct Device {
     /// The space that it keeps for deletes, compaction and the index.
     pub reserve: Arc<Reserve>,
     identity: LogIdentity,
+    end: LogEnd,
     sender: queue::Sender,
     thread: Mutex<Option<JoinHandle<()>>>,
     stopping: AtomicBool,
@@ -155,6 +158,7 @@ pub struct Found {
     pub replayed: Replayed,
     folder: Arc<Folder>,
     identity: LogIdentity,
+    end: LogEnd,
 }
 
 impl Found {
@@ -165,11 +169,20 @@ impl Found {
         let node_failed = |error: NodeError| OpenError::index(name, &error);
         let mut checkpoint = Checkpoint::load(folder.disk.as_ref(), &folder.path).map_err(failed)?;
         let mut identity = LogIdentity::open(folder.clone()).map_err(failed)?;
-        let first = checkpoint.volume.max(identity.first_unused_number());
+        let end = LogEnd::open(folder.clone(), identity.id());
+        let first = checkpoint.volume.max(identity.first_unused_number()).max(end.first_unused_number());
         let volumes = VolumeSet::open(folder.disk.clone(), &folder.path.join(VOLUMES), first);
         let volumes = Arc::new(volumes.map_err(failed)?);
         ballast::tighten(&folder.path);
         identity.claim(&volumes).map_err(failed)?;
+        let is_replicated = folder.health.deadline.is_replicated.load(Ordering::Relaxed);
+        let short_segment = end.short_segment(&volumes, checkpoint);
+        if let Some(segment) = &short_segment {
+            if !is_replicated {
+                return Err(failed(end.refusal(segment)));
+            }
+            tracing::error!(device = name, ?segment, "log records were lost: the device needs backfill");
+        }
         folder.locate_index(&context.index).map_err(failed)?;
         let mut index = open_index(folder, &identity, &context.memory, &mut checkpoint)?;
         index.load_digests().map_err(node_failed)?;
@@ -194,8 +207,10 @@ impl Found {
         if opened.is_rebuilt && shared.applier.volumes.is_incomplete().map_err(failed)? {
             replayed.lost += 1;
         }
+        replayed.lost += u64::from(short_segment.is_some());
         rows::replay_own(&shared, checkpoint).map_err(node_failed)?;
-        Ok(Found { shared: Arc::new(shared), replayed, folder: folder.clone(), identity })
+        identity.review_changed(&shared, is_replicated);
+        Ok(Found { shared: Arc::new(shared), replayed, folder: folder.clone(), identity, end })
     }
 
     /// Reads the rest of the device's state. The clock must have seen the logs of all devices.
@@ -247,6 +262,7 @@ impl Found {
             folder,
             reserve,
             identity: self.identity,
+            end: self.end,
             sender,
             thread: Mutex::new(Some(thread)),
             stopping: AtomicBool::new(false),
@@ -263,6 +279,7 @@ impl Found {
             damaged: Mutex::default(),
         };
         device.measure_index();
+        device.list_segments();
         Ok(device)
     }
 }
@@ -277,6 +294,7 @@ fn open_index(
     let (name, path) = (&folder.name, folder.index_path());
     let failed = |source| OpenError::Io { device: name.clone(), source };
     let is_lost = !path.join("CURRENT").try_exists().map_err(failed)? && *checkpoint != Checkpoint::START;
+    let loaded = *checkpoint;
     // Before there is a new index: a crash while it is filled would leave it beside a checkpoint that
     // says it needs nothing more.
     let mut reset = || {
@@ -295,7 +313,12 @@ fn open_index(
             Ok(index) if identity.is_foreign(&index) => {
                 tracing::error!(device = name, "index is another disk's: moving it aside and rebuilding it");
             }
-            Ok(index) if is_lost || index.sequence() >= folder.flushed_sequence() => return Ok(index),
+            Ok(index) if is_lost || !is_outdated(&index, folder, loaded) => {
+                if let Some(coverage) = Coverage::of(&index) {
+                    *checkpoint = coverage.replay_start(*checkpoint);
+                }
+                return Ok(index);
+            }
             Ok(_) => tracing::error!(device = name, "index is outdated: moving it aside and rebuilding it"),
             Err(error) if is_kept_closed(&error) => return Err(OpenError::index(name, &error)),
             Err(error) => {
@@ -306,6 +329,11 @@ fn open_index(
     reset()?;
     set_aside(&path).map_err(failed)?;
     open()?.map_err(|error| OpenError::index(name, &error))
+}
+
+fn is_outdated(index: &Index, folder: &Folder, checkpoint: Checkpoint) -> bool {
+    index.sequence() < folder.flushed_sequence()
+        || Coverage::of(index).is_some_and(|coverage| coverage.ends_before(checkpoint))
 }
 
 /// Keeps the last damaged index for diagnosis, without its tables: the new index needs their space.
@@ -453,6 +481,9 @@ impl Device {
             self.evacuated.lock().retain(|evacuated| evacuated != cut);
             applied?;
         }
+        if !cuts.is_empty() {
+            self.list_segments();
+        }
         Ok(())
     }
 
@@ -494,15 +525,33 @@ impl Device {
             "it covers only indexed records"
         );
         applier.queue_journals()?;
+        let previous = *self.shared.checkpoint.lock();
+        Coverage::record(&applier.index, previous, position)?;
         let (covered, sequence) = (sources.begin_flush(), applier.index.sequence());
         applier.index.flush()?;
         self.folder.renew_index_token(sequence).map_err(failed)?;
         sources.end_flush(&covered, applied).map_err(failed)?;
         position.save(self.folder.disk.as_ref(), &self.folder.path).map_err(failed)?;
         *self.shared.checkpoint.lock() = position;
-        self.identity.list_segments(&applier.volumes);
+        self.note_log_end();
+        self.list_segments();
         self.measure_index();
         Ok(())
+    }
+
+    fn list_segments(&self) {
+        let open = self.shared.applied.lock().0;
+        self.identity.list_segments(&self.shared.applier.volumes, open);
+    }
+
+    /// See [`LogEnd::update`].
+    pub fn note_log_end(&self) {
+        self.end.update(&self.shared, self.identity.id());
+    }
+
+    /// The segments of an only replica that were missing or cut short at the start, and that the index refers to.
+    pub fn lacking_segments(&self) -> Vec<PathBuf> {
+        self.identity.lacking().map(|number| self.shared.applier.volumes.path(number)).collect()
     }
 
     /// Lets the reserve follow the size of an index that is on the device itself.

@@ -16,10 +16,12 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::engine::compact::is_referenced;
 use crate::engine::fault::{self, StateFile};
 use crate::engine::folder::{Folder, VOLUMES};
 use crate::engine::index::{Family, Index, WriteBatch, encode};
 use crate::engine::volume::VolumeSet;
+use crate::engine::writer::Shared;
 
 /// A [`Manifest`], in the device's folder.
 const MANIFEST: &str = "segments.json";
@@ -27,6 +29,8 @@ const MANIFEST: &str = "segments.json";
 const ID_FILE: &str = "log-id.json";
 /// The key of the [`LogId`] in [`Family::Volumes`]. No release takes a key of this length for a segment's number.
 const INDEX_KEY: &[u8] = b"log-id";
+/// A crash during compaction leaves changed segments too, and each costs a scan of the index.
+const MAX_REVIEWED: usize = 4;
 
 /// The random ID of one device's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -37,6 +41,9 @@ struct Manifest {
     id: LogId,
     /// By segment number. It lacks the segments that were created after the last checkpoint.
     salts: BTreeMap<u32, u32>,
+    /// Of the segments that are no longer written.
+    #[serde(default)]
+    lengths: BTreeMap<u32, u64>,
 }
 
 /// What a device knows of its own log.
@@ -45,6 +52,8 @@ pub struct LogIdentity {
     /// `None` if the disk has not taken the first write of an ID. The next start tries again.
     id: Option<LogId>,
     saved: Mutex<Option<Manifest>>,
+    /// The segments that were missing at the start or had another length, with their listed salt and length.
+    changed: BTreeMap<u32, (u32, Option<u64>)>,
 }
 
 impl LogIdentity {
@@ -62,7 +71,7 @@ impl LogIdentity {
             Some(found) => Some(found),
             None => expected,
         };
-        Ok(LogIdentity { folder, id, saved: Mutex::new(manifest) })
+        Ok(LogIdentity { folder, id, saved: Mutex::new(manifest), changed: BTreeMap::new() })
     }
 
     /// The number after the last listed segment. Reusing the number of a missing one would make its successor look
@@ -73,7 +82,7 @@ impl LogIdentity {
         last.map_or(0, |(number, _)| number + 1)
     }
 
-    /// Fails if a segment is another device's. Otherwise saves whatever the device does not have yet.
+    /// Fails if a segment is another device's. Otherwise saves the ID if the device does not have it yet.
     pub fn claim(&mut self, volumes: &VolumeSet) -> io::Result<()> {
         let listed = self.saved.get_mut().as_ref().map(|manifest| &manifest.salts);
         for volume in volumes.all() {
@@ -89,21 +98,57 @@ impl LogIdentity {
                 self.id = Some(id);
             }
         }
-        self.list_segments(volumes);
+
+        let Some(manifest) = self.saved.get_mut() else { return Ok(()) };
+        for (&number, &salt) in &manifest.salts {
+            let length = manifest.lengths.get(&number).copied();
+            if volumes.get(number).is_none_or(|volume| length.is_some_and(|it| it != volume.sealed_len())) {
+                self.changed.insert(number, (salt, length));
+            }
+        }
         Ok(())
+    }
+
+    /// Asks for a search for lost objects if the index refers to a part of a segment that has gone while the device was
+    /// closed. A replicated device forgets such segments, because repair restores their data.
+    pub fn review_changed(&mut self, shared: &Shared, is_replicated: bool) {
+        let is_needed = |number: u32| {
+            let present = shared.applier.volumes.get(number).map_or(0, |volume| volume.sealed_len());
+            is_referenced(shared, number, &(present..u64::MAX)) == Ok(true)
+        };
+        let changed = std::mem::take(&mut self.changed).into_iter().take(MAX_REVIEWED);
+        let lacking: BTreeMap<_, _> = changed.filter(|(number, _)| is_needed(*number)).collect();
+
+        if !lacking.is_empty() {
+            self.folder.set_unchecked(true);
+        }
+        if !is_replicated {
+            self.changed = lacking;
+        }
+    }
+
+    /// See [`LogIdentity::review_changed`].
+    pub fn lacking(&self) -> impl Iterator<Item = u32> {
+        self.changed.keys().copied()
     }
 
     pub fn id(&self) -> Option<LogId> {
         self.id
     }
 
-    /// Updates the list of segments. After a failure the next call tries again.
-    pub fn list_segments(&self, volumes: &VolumeSet) {
+    /// Updates the list of segments. Those from `open` on can still grow. After a failure the next call tries again.
+    pub fn list_segments(&self, volumes: &VolumeSet, open: u32) {
         let Some(id) = self.id else { return };
         let mut saved = self.saved.lock();
-        let salts = volumes.all().iter().map(|volume| (volume.number, volume.salt.0)).collect();
+        let present = volumes.all().into_iter().map(|volume| {
+            (volume.number, (volume.salt.0, (volume.number < open).then(|| volume.sealed_len())))
+        });
+        let mut manifest = Manifest { id, salts: BTreeMap::new(), lengths: BTreeMap::new() };
+        for (number, (salt, length)) in present.chain(self.changed.clone()) {
+            manifest.salts.insert(number, salt);
+            manifest.lengths.extend(length.map(|length| (number, length)));
+        }
 
-        let manifest = Manifest { id, salts };
         if saved.as_ref() != Some(&manifest) && write(&self.folder, MANIFEST, &manifest) {
             *saved = Some(manifest);
         }

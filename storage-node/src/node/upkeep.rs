@@ -47,6 +47,11 @@ impl Node {
         self.devices.open().filter_map(|device| device.folder.lost_records()).collect()
     }
 
+    /// The log segments of only replicas that were missing or cut short at the start, and held needed data.
+    pub fn lacking_segments(&self) -> Vec<PathBuf> {
+        self.devices.open().flat_map(|device| device.lacking_segments()).collect()
+    }
+
     /// Ends the devices' dependence on each other's logs for the listing entries so far. A failure only delays that.
     pub(crate) async fn flush_listings(&self) {
         let maintenance = self.maintenance.clone();

@@ -20,6 +20,7 @@ mod lost;
 mod maintenance;
 mod modes;
 mod moving;
+mod older_files;
 mod power_loss;
 mod read_errors;
 mod repair;

@@ -169,7 +169,9 @@ pub fn copy(from: &Path, to: &Path) {
     for _ in 0..100 {
         let before = files(from);
         let is_position = |name: &std::ffi::OsStr| {
-            ["checkpoint.json", "listing-sources.json", "index-link.json"].iter().any(|it| name == *it)
+            ["checkpoint.json", "listing-sources.json", "index-link.json", "log-end.json"]
+                .iter()
+                .any(|it| name == *it)
         };
         copy_some(from, to, &is_position);
         copy_some(from, to, &|name| !is_position(name));
