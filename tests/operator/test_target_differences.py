@@ -159,6 +159,42 @@ def test_a_deleted_bucket_still_makes_its_copies_private(near, far, mock, publis
     assert {key: len(versions) for key, versions in far.versions().items()} == dict.fromkeys(published, 1)
 
 
+def ending_findings(site):
+    findings = json.loads(site.node.cli("status", "--json", check=False).stdout)["findings"]
+    return [it["message"] for it in findings if "can still be public" in it["message"]]
+
+
+def test_a_setting_from_before_the_end_of_the_rules_makes_copies_private(near, far, mock, published):
+    with outage(mock):
+        near.s3.put_public_access_block(**B, PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+        near.s3.delete_bucket_replication(**B)
+        assert "Kodiak keeps trying" in wait_until("status names the bucket", lambda: ending_findings(near))[0]
+    wait_until("status is clear", lambda: not ending_findings(near))
+    assert public_keys(far) == []
+
+
+def test_the_status_names_a_refusal_after_the_end_of_the_rules(near, far, mock, published):
+    mock.quirk = lambda _: error(503, "ServiceUnavailable")
+    near.s3.put_object_acl(**B, Key="closed", ACL="private")
+    near.s3.delete_bucket_replication(**B)
+    wait_until("status names the bucket", lambda: ending_findings(near))
+    mock.quirk = lambda _: error(403, "AccessDenied")
+    wait_until("status names the key", lambda: any('The first is "closed"' in it for it in ending_findings(near)))
+
+
+def test_verify_finds_a_copy_whose_original_became_private_without_rules(near, far, published):
+    near.s3.delete_bucket_replication(**B)
+    near.s3.put_object_acl(**B, Key="closed", ACL="private")
+    near.replicate({"Status": "Enabled", "Filter": {"Prefix": "new/"}, "ExistingObjectReplication": {"Status": "Disabled"}})
+    near.catch_up()
+    assert public_keys(far) == list(published)
+
+    found = near.node.cli("replication", "verify", "data", check=False)
+    assert found.returncode != 0 and "closed" in found.stdout + found.stderr
+    near.node.cli("replication", "verify", "data", "--repair")
+    assert public_keys(far) == ["deleted", "kept"]
+
+
 def test_disabled_rules_make_copies_private(near, far, published):
     near.replicate({"Status": "Disabled"})
     withdraw(near, published)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Code, Finding};
@@ -30,6 +30,14 @@ pub struct Transfers {
     pub findings: Vec<Finding>,
 }
 
+#[derive(Deserialize)]
+struct Entry {
+    #[serde(flatten)]
+    report: Report,
+    /// Only a replication that has ended has it.
+    left_public: Option<String>,
+}
+
 impl Transfers {
     /// The node's response to [`Request::Transfers`].
     pub(crate) async fn reports(sources: &Sources) -> Result<Value> {
@@ -39,9 +47,15 @@ impl Transfers {
 
     pub fn gather(settings: &Settings) -> Transfers {
         let mut all = Transfers::default();
-        match local::ask::<Vec<Report>>(settings, &Request::Transfers).and_then(|it| it.context(NOT_RUNNING))
-        {
-            Ok(reports) => reports.iter().for_each(|report| all.add(report)),
+        match local::ask::<Vec<Entry>>(settings, &Request::Transfers).and_then(|it| it.context(NOT_RUNNING)) {
+            Ok(entries) => {
+                for Entry { report, left_public } in &entries {
+                    match left_public {
+                        Some(problem) => all.findings.push(ended_finding(report, problem)),
+                        None => all.add(report),
+                    }
+                }
+            }
             Err(_) if settings.proxy.remotes.is_empty() => {}
             Err(error) => {
                 let message = format!(
@@ -101,4 +115,13 @@ impl Transfers {
         }
         lines
     }
+}
+
+fn ended_finding(report: &Report, problem: &str) -> Finding {
+    let Report { bucket, remote_bucket, .. } = report;
+    let remote = report.remote.as_deref().unwrap_or("");
+    Code::TRANSFER_FAILING.finding(printable(&format!(
+        "The replication of {bucket:?} has ended, but copies of private objects can still be public at \
+         {remote}/{remote_bucket}. {problem}"
+    )))
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::import::Scans;
-use super::pass::Pass;
+use super::pass::{Pass, Problem};
 use super::replication::Withdrawals;
 use super::table::{JobId, Table};
 use super::{Address, Import, Replication, decode, encode};
@@ -69,6 +69,8 @@ pub(super) struct State {
     pub(super) target_is_kodiak: Option<bool>,
     /// How the target knows the bucket. It outlasts the bucket.
     pub(super) source_identity: String,
+    /// Set once the job has noticed that its rules are gone.
+    pub(super) ending: Option<Ending>,
     /// A digest of the bucket's settings that limit public ACLs, for which `pass` was scheduled.
     pub(super) restrictions: Option<String>,
     /// Whether the target also gets the versions that came from it and that it no longer has.
@@ -81,6 +83,20 @@ pub(super) struct State {
     pub(super) former_source_created: Option<u64>,
     /// Where a search for the oldest queue entry starts, in microseconds since 1970.
     pub(super) cursor: u64,
+}
+
+/// What a replication job has left to do without rules.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Ending {
+    /// Whether a setting of the bucket has made objects private, and the target does not know yet.
+    pub(super) needs_scan: bool,
+    /// Microseconds since 1970.
+    pub(super) since: u64,
+    /// Why the last attempt failed.
+    pub(super) error: Option<String>,
+    /// The first key whose copy could not be made private, and why.
+    pub(super) left_public: Option<Problem>,
 }
 
 impl State {

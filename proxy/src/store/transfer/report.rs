@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::job::{Active, Job, State, Total};
+use super::job::{Active, Ending, Job, State, Total};
 use super::pass::{Pass, Problem};
 use super::replication::Backlog;
 use super::{Import, optional};
@@ -36,6 +36,9 @@ pub(crate) struct Report {
     oldest_seconds: u64,
     failed: u64,
     failures: Vec<Problem>,
+    /// Why copies can be public although their originals became private before the rules ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    left_public: Option<String>,
 }
 
 impl Report {
@@ -46,12 +49,23 @@ impl Report {
 }
 
 impl Store {
-    /// The state of every import and replication, as `kodiak import status --json` prints it.
+    /// The state of every import and replication, as `kodiak import status --json` prints it. A replication that has
+    /// ended is included while it has the field `left_public`.
     ///
     /// # Errors
     /// When the store is unavailable.
     pub async fn transfer_status(self: &Arc<Self>) -> Result<serde_json::Value, StoreError> {
-        Ok(serde_json::json!(self.transfer_reports(None, None).await?))
+        let mut reports = self.transfer_reports(None, None).await?;
+        for job in Job::all(self, String::new()).await? {
+            let Some((state, _)) = optional(job.read().await)? else { continue };
+            if let Some(problem) = state.ending.as_ref().and_then(Ending::problem) {
+                reports.push(Report {
+                    left_public: Some(problem),
+                    ..job.common("replication", "replicating", state)
+                });
+            }
+        }
+        Ok(serde_json::json!(reports))
     }
 
     pub(crate) async fn transfer_reports(

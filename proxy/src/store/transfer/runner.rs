@@ -16,7 +16,7 @@ use crate::store::{Precondition, Store, StoreError};
 const DISCOVER: Duration = Duration::from_secs(1);
 /// How long no setting names a job before it is removed. The setting is written after the job.
 const ABANDONED: Duration = Duration::from_secs(600);
-/// Seconds for which a finished import is still reported.
+/// Seconds for which a finished import, or a copy that was left public, is still reported.
 pub(super) const REPORTED: u64 = 24 * 3600;
 
 impl Store {
@@ -117,7 +117,8 @@ async fn retire(job: &Job) -> Result<(), StoreError> {
     job.id.queue().destroy(&job.store).await?;
     job.id.keys().destroy(&job.store).await?;
     job.id.writes().destroy(&job.store).await?;
-    if state.is_finished && job.store.now() < changed.seconds() + REPORTED {
+    let has_left_public = state.ending.is_some_and(|ending| ending.left_public.is_some());
+    if (state.is_finished || has_left_public) && job.store.now() < changed.seconds() + REPORTED {
         return Ok(());
     }
     job.id.jobs().remove(&job.store, &job.name(), Precondition::None).await

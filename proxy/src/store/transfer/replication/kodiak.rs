@@ -37,8 +37,8 @@ impl Sender {
         let slot = self.slots.take(0).await;
         let Some(record) = self.selected(source, id).await? else {
             return match task {
-                Task::All | Task::Repair => Box::pin(self.withdraw_if_restricted(source, id)).await,
-                Task::Change(_) | Task::Compare => Ok(()),
+                Task::Change(_) => Ok(()),
+                _ => Box::pin(self.sync_unselected(source, id, task)).await,
             };
         };
         let mut description = self.describe(source, id, &record).await?;

@@ -3,6 +3,7 @@
 mod acl;
 mod content;
 mod dropped;
+mod ending;
 mod fail_back;
 mod feed;
 mod kodiak;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use kodiak_storage_api::{Directory, ObjectRecord};
 use serde::{Deserialize, Serialize};
 
-pub(super) use dropped::finish_withdrawals;
+pub(super) use ending::finish_withdrawals;
 pub(super) use feed::Batches;
 pub(in crate::store) use feed::Change;
 pub(crate) use pairing::{Link, Peer, identity, is_identity};

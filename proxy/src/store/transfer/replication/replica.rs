@@ -156,7 +156,10 @@ impl Offer {
         held: &ObjectRecord,
     ) -> Result<Option<ObjectRecord>, Outcome> {
         if self.is_withdrawal {
-            return Ok(without_public_grants(held).filter(|_| !self.is_comparison));
+            return match without_public_grants(held) {
+                Some(_) if self.is_comparison => Err(Outcome::OtherMetadata),
+                private => Ok(private),
+            };
         }
         let edited = self.edit_metadata(store, held)?;
 

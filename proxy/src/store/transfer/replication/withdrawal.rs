@@ -4,11 +4,13 @@
 use kodiak_storage_api::VersionId;
 use serde::{Deserialize, Serialize};
 
-use super::sender::{Sender, Source};
-use super::{Change, Offer, Rules};
-use crate::access::Acl;
+use super::replica::revision_of;
+use super::sender::{Sender, Source, Task, differs};
+use super::{Change, Offer, Outcome, Rules};
+use crate::access::{Acl, OBJECT_ACL};
 use crate::store::transfer::remote::Result;
 use crate::store::transfer::{Description, TransferError, optional};
+use crate::store::versions::KeyState;
 
 /// Bounds both lists of [`Withdrawals`].
 const MAX_KEPT: usize = 100;
@@ -98,18 +100,47 @@ impl Sender {
         Ok(())
     }
 
-    /// For a version that no rule selects, but that earlier rules may have copied. The caller holds the key's lock.
-    pub(super) async fn withdraw_if_restricted(&self, source: &Source<'_>, id: VersionId) -> Result<()> {
-        let key = source.name;
-        let record = optional(Box::pin(self.job.store.own_record(&source.state, id)).await)?;
-        let Some(record) = record else { return Ok(()) };
+    /// Whether a version is private, and may have been public. Only then does the target learn its key.
+    pub(super) async fn has_become_private(
+        &self,
+        key: &str,
+        state: &KeyState,
+        id: VersionId,
+        task: Task<'_>,
+    ) -> Result<bool> {
+        let record = optional(Box::pin(self.job.store.own_record(state, id)).await)?;
+        let Some(record) = record else { return Ok(false) };
+        // The queue has sent each edit that was made under rules. Only a verification looks for the others.
+        let was_edited = matches!(task, Task::Compare | Task::Repair) && revision_of(&record, id) != id.0;
         let has_public_acl = Acl::own(&record).is_some_and(|acl| acl.is_readable_by_everyone());
-        if !has_public_acl || self.is_public(key, &record).await? {
+        let may_have_been_public = has_public_acl || (was_edited && record.header(OBJECT_ACL).is_some());
+        Ok(may_have_been_public && !self.is_public(key, &record).await?)
+    }
+
+    /// For a version that no rule selects, but that earlier rules may have copied. The caller holds the key's lock.
+    pub(super) async fn sync_unselected(
+        &self,
+        source: &Source<'_>,
+        id: VersionId,
+        task: Task<'_>,
+    ) -> Result<()> {
+        let key = source.name;
+        if !self.has_become_private(key, &source.state, id, task).await? {
+            return Ok(());
+        }
+        let is_covered = Box::pin(self.job.read()).await?.0.withdrawals.covers(key);
+        if !is_covered && self.target_identity.lock().is_none() {
             return Ok(());
         }
 
-        let may_have_copy = Box::pin(self.job.read()).await?.0.withdrawals.covers(key);
-        if may_have_copy && !self.send_withdrawal(key, id).await? {
+        if matches!(task, Task::Compare) {
+            return match self.offer_withdrawal(key, id, task).await {
+                Ok(Outcome::OtherMetadata) => Err(differs(id, "is private, but public")),
+                Err(TransferError::Rejected(_)) | Ok(_) => Ok(()),
+                Err(error) => Err(error),
+            };
+        }
+        if !self.send_withdrawal(key, id).await? {
             Box::pin(self.job.update(|state| state.withdrawals.note_refusal(key, id))).await?;
         }
         Ok(())
@@ -129,7 +160,7 @@ impl Sender {
         Ok(!self.replication.selects(key, &record) && !self.is_public(key, &record).await?)
     }
 
-    pub(super) async fn offer_withdrawal(&self, key: &str, id: VersionId) -> Result<()> {
+    pub(super) async fn offer_withdrawal(&self, key: &str, id: VersionId, task: Task<'_>) -> Result<Outcome> {
         let offer = Offer {
             key: key.to_owned(),
             description: Description::default(),
@@ -138,21 +169,21 @@ impl Sender {
             current_since: None,
             revision: id.0,
             is_hidden: false,
-            is_comparison: false,
+            is_comparison: matches!(task, Task::Compare),
             is_withdrawal: true,
         };
-        self.target.offer(&offer, None).await.map(drop)
+        self.target.offer(&offer, None).await
     }
 
     /// Returns false if the target refuses.
     async fn send_withdrawal(&self, key: &str, id: VersionId) -> Result<bool> {
-        match self.offer_withdrawal(key, id).await {
+        match self.offer_withdrawal(key, id, Task::All).await {
             Err(TransferError::Rejected(why)) => {
                 self.target.attach(true).await?;
                 tracing::warn!(bucket = self.job.bucket, ?key, %id, %why, "failed to make a copy private");
                 Ok(false)
             }
-            result => result.map(|()| true),
+            result => result.map(|_| true),
         }
     }
 }
