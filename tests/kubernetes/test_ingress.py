@@ -43,6 +43,7 @@ def test_traefik_passes_on_every_key_and_a_slow_upload(release, traefik):
     release.wait_until_ready()
     client = release.client(endpoint=ENDPOINT)
     wait("Traefik has the route", client.list_buckets, retry_on=(BotoCoreError, ClientError))
+    wait("the Service responds", release.client().list_buckets, retry_on=BotoCoreError)
 
     for key in KEYS:
         client.put_object(Bucket="load", Key=key, Body=key.encode())
