@@ -129,6 +129,50 @@ def test_prune_is_not_advised_for_a_bucket_that_it_leaves(node):
     assert "remove bucket other: acl" in apply(node, {"buckets": {"other": {}}}, "--prune").stdout
 
 
+def test_swifts_account_acl_is_listed_and_pruned(node):
+    swift = node.swift()
+    apply(node, {"buckets": {"mine": {}}})
+    swift("POST", "", headers={"X-Account-Access-Control": '{"admin":["lab:zed"]}'})
+    swift("POST", "/mine", headers={"X-Container-Meta-Temp-URL-Key": "known"})
+    assert "Not in the file: account: Swift ACL" in apply(node, {"buckets": {"mine": {}}}).stderr
+    assert differs(node, {"buckets": {"mine": {}}}) == 2
+
+    pruned = apply(node, {"buckets": {"mine": {}}}, "--prune")
+    assert "remove account: Swift ACL" in pruned.stdout and "bucket mine: its key for Swift's" in pruned.stderr
+    assert "X-Account-Access-Control" not in swift("HEAD", "").headers
+    assert differs(node, {"buckets": {"mine": {}}}) == 0
+
+
+def test_a_block_by_hand_on_a_declared_public_bucket_is_listed(node):
+    file = {"buckets": {"site": {"acl": "public-read"}, "plain": {}}}
+    apply(node, file)
+    for bucket in file["buckets"]:
+        node.s3().put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
+    listed = apply(node, file).stderr
+    assert "bucket site: public_access_block" in listed and "plain" not in listed
+
+
+def test_a_key_that_was_deactivated_by_hand_stays_so_after_the_file_repeats_and_reverts_that(node):
+    inactive = copy.deepcopy(APP)
+    inactive["users"]["app"]["keys"][0]["active"] = False
+    for file in APP, inactive, APP:
+        apply(node, file)
+    assert works(node, "app")
+
+    iam(node).update_access_key(UserName="app", AccessKeyId="app", Status="Inactive")
+    apply(node, inactive)
+    assert "revoked by hand" in apply(node, APP).stderr
+    assert not works(node, "app")
+
+
+def test_the_status_names_how_the_store_differs_from_a_replaced_start_file(new_node):
+    node = start(new_node(), APP)
+    other = node.folder.with_suffix(".other")
+    other.write_text(json.dumps(WITH_GUEST | {"end": True}))
+    node.cli("apply", other, **SECRETS)
+    wait_until("status names the user", lambda: "remove user guest" in status(node)[1].get("store-differs", ""))
+
+
 def test_the_audit_trail_names_each_change(new_node):
     node = start(new_node(), APP)
     file = {"buckets": {"payroll": {"acl": "public-read"}}, "users": {"guest": user("guest")}}

@@ -60,6 +60,7 @@ def test_a_deny_of_a_deleted_project_holds_up_no_change(cloud):
     keystone("DELETE", f"/projects/{lab}")
     assert '"lab", which matches nobody' in node.cli("key", "check", check=False).stdout
 
+    node.s3().delete_bucket_policy(**BUCKET)
     apply(node, file("lab", next=user("next")))
     assert not works(node, "app")
     assert "matches nobody" in apply(node, file("lab", "admin")).stderr

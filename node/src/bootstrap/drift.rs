@@ -53,28 +53,40 @@ pub(crate) async fn finding() -> Option<Finding> {
 impl Comparison {
     async fn refresh(&self) {
         let path = self.path.display();
-        let message = match self.differences().await {
+        let message = match self.differences(false).await {
             // Other findings explain that.
             Err(ApplyError::Unavailable(_)) => return,
-            Err(error) => Some(format!(
-                "the next start would not apply {path}: {}",
-                error.to_string().trim_end_matches('.')
-            )),
-            Ok(differences) if differences.is_empty() => None,
-            Ok(differences) => {
-                let mut named = differences[..differences.len().min(NAMED)].join("; ");
-                if differences.len() > NAMED {
-                    named += &format!("; and {} more", differences.len() - NAMED);
+            Err(error) => {
+                let why = error.to_string();
+                let mut message =
+                    format!("the next start would not apply {path}: {}", why.trim_end_matches('.'));
+                if matches!(error, ApplyError::Outdated(_))
+                    && let Some(named) = self.differences(true).await.ok().as_deref().and_then(summary)
+                {
+                    message += &format!(". The store differs from it ({named})");
                 }
-                Some(format!("the store differs from {path} ({named}). Run: kodiak apply {path} --dry-run"))
+                Some(message)
             }
+            Ok(differences) => summary(&differences).map(|named| {
+                format!("the store differs from {path} ({named}). Run: kodiak apply {path} --dry-run")
+            }),
         };
         *self.last.lock() = message.map(|message| Code::STORE_DIFFERS.finding(message));
     }
 
-    async fn differences(&self) -> Result<Vec<String>, ApplyError> {
+    async fn differences(&self, rollback: bool) -> Result<Vec<String>, ApplyError> {
         let mut file = load(&self.path).map_err(|error| ApplyError::Invalid(format!("{error:#}")))?;
         file.dry_run = true;
+        file.rollback = rollback;
         Ok(self.front.apply_file(self.owner.clone(), file, None).await?.differences())
     }
+}
+
+/// The first few differences, if there are any.
+fn summary(differences: &[String]) -> Option<String> {
+    let mut named = differences[..differences.len().min(NAMED)].join("; ");
+    if differences.len() > NAMED {
+        named += &format!("; and {} more", differences.len() - NAMED);
+    }
+    (!named.is_empty()).then_some(named)
 }

@@ -13,7 +13,7 @@ use super::error::SwiftError;
 /// The header of requests and answers.
 pub(super) const HEADER: &str = "x-account-access-control";
 /// The header that is stored, which no request can set by its name.
-const STORED: &str = "x-account-sysmeta-core-access-control";
+pub(crate) const STORED: &str = "x-account-sysmeta-core-access-control";
 
 /// What an account's list lets somebody do.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

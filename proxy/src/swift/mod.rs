@@ -7,7 +7,7 @@
 //! `listing` the forms of listings. Errors are rendered in `error` only.
 
 mod account;
-mod account_acl;
+pub(crate) mod account_acl;
 mod acl;
 mod audit;
 mod auth;

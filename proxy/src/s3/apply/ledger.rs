@@ -72,7 +72,7 @@ pub(in crate::s3) struct OwnedEntity {
 pub(in crate::s3) struct OwnedKey {
     pub(in crate::s3) origin: Origin,
     pub(in crate::s3) fingerprint: u64,
-    /// As the file declared it.
+    /// False only if the file has deactivated the key.
     pub(in crate::s3) active: bool,
 }
 
@@ -109,9 +109,14 @@ impl Ledger {
         if digest != self.digest && !file.rollback {
             let highest = self.revision;
             let is_explicit = has_one_node && trigger == Trigger::Command;
-            if revision < highest || (!is_explicit && self.replaced.contains(&digest)) {
+            if revision < highest {
                 return Err(outdated(&format!(
-                    "The store has a later file, with revision {highest}. This file has revision {revision}. Set a revision above {highest}"
+                    "The store has applied a later file, with revision {highest}. This file has revision {revision}. Set a revision above {highest}"
+                )));
+            }
+            if !is_explicit && self.replaced.contains(&digest) {
+                return Err(outdated(&format!(
+                    "A later file with the same revision has replaced this one. Set a revision above {highest}"
                 )));
             }
             if mark.as_ref().is_some_and(|mark| self.replaced.contains(mark)) {

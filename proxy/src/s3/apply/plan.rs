@@ -15,7 +15,7 @@ use super::node::Node;
 use super::report::Action;
 use super::run::{CONCURRENT_BUCKETS, Trigger};
 use super::settings::{Difference, Headers, SETTINGS, Setting, set_header};
-use super::undeclared::grants_access;
+use super::undeclared::{grants_access, temp_url_warning};
 use super::{ApplyReport, Result};
 use crate::access::{Acl, Grantee, Ownership, PublicAccessBlock, account_of};
 use crate::logging::Logging;
@@ -164,6 +164,9 @@ impl Planner<'_> {
         if call.record.is_none() {
             self.report.add(Action::Create, format!("bucket {}", call.bucket()));
         }
+        if self.prune {
+            self.report.warnings.extend(temp_url_warning(&format!("bucket {}", call.bucket()), &record));
+        }
 
         let mut headers = Headers::new();
         let mut changed = Vec::new();
@@ -171,7 +174,10 @@ impl Planner<'_> {
         let mut owned = OwnedSettings::new();
         for (name, setting) in SETTINGS {
             let item = format!("bucket {}: {name}", call.bucket());
-            let grants = grants_access(setting, &record);
+            let limits_declared = setting == Setting::PublicAccessBlock
+                && setting.is_set(&record)
+                && node.get("acl").or(node.get("policy")).is_some();
+            let grants = grants_access(setting, &record) || limits_declared;
             let is_taken_over = self.prune && (grants || node.get(name).is_some());
             let origin = if is_taken_over { Some(Origin::Created) } else { earlier.get(name).copied() };
             let Some(value) = node.get(name) else {
@@ -328,6 +334,9 @@ impl Planner<'_> {
                 refuse_if(is_blocked, "The policy is public, and the bucket has BlockPublicPolicy enabled.")?;
                 let old =
                     plan.call.record.as_ref().and_then(|old| store.setting::<Policy>(old).ok().flatten());
+                // A policy that was deleted by hand must be able to return, even if a user that it denies has gone.
+                let owned = self.iam.ledger.owned_settings(plan.call.bucket(), plan.call.record.as_deref());
+                let old = old.or_else(|| owned.contains_key("policy").then(|| policy.clone()));
                 let author = &plan.call.principal;
                 plan.warnings =
                     self.iam.check_bucket_policy(self.front, &policy, old.as_deref(), author).await?;

@@ -6,6 +6,7 @@ use std::fmt;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
+use super::undeclared::ACCOUNT_ACL;
 use super::{INVALID, OUTDATED};
 use crate::s3::error::S3Error;
 
@@ -95,6 +96,10 @@ impl ApplyReport {
         self.changes
             .iter()
             .any(|change| !matches!(change.action, Action::Create) || !created.contains(change.subject()))
+    }
+
+    pub(super) fn changes_account(&self) -> bool {
+        self.changes.iter().any(|change| change.item == ACCOUNT_ACL)
     }
 
     pub(in crate::s3) fn add(&mut self, action: Action, item: String) {

@@ -20,6 +20,7 @@ use super::plan::{BucketPlan, Planner};
 use super::report::Change;
 use super::settings::Setting;
 use super::trail::PendingChanges;
+use super::undeclared::ACCOUNT_ACL;
 use super::{ApplyReport, Declaration, Result};
 use crate::access::BUCKET_CREATOR;
 use crate::http::RequestBody;
@@ -89,6 +90,7 @@ impl S3Front {
             // A start only logs its report, and must not wait for every bucket of the account.
             if trigger == Trigger::Command || file.dry_run || iam.renames {
                 Box::pin(self.review_other_buckets(call, file, &iam, &mut report)).await?;
+                Box::pin(self.review_account(call, file, &mut report)).await?;
             }
             let may_overtake = trigger == Trigger::Command || !has_one_node;
             if may_overtake
@@ -111,7 +113,7 @@ impl S3Front {
             claim_buckets(&mut iam.ledger, file, &buckets);
             buckets.retain(BucketPlan::has_work);
             iam.ledger.writer = (!buckets.is_empty()).then(rand::random);
-            if iam.is_stored_in(&snapshot) {
+            if iam.is_stored_in(&snapshot) && !report.changes_account() {
                 return Ok(report);
             }
 
@@ -158,9 +160,14 @@ impl S3Front {
             Some(writer) => Box::pin(self.write_buckets(call.account(), writer, buckets, report)).await,
             None => Ok(()),
         };
-        pending.record(|change| status_of(change, report, written.is_ok()).as_u16()).await;
+        let pruned = Box::pin(self.prune_account(call, report)).await;
+        let status = |change: &Change| match &pruned {
+            Err(error) if change.item == ACCOUNT_ACL => error.status,
+            _ => status_of(change, report, written.is_ok()),
+        };
+        pending.record(|change| status(change).as_u16()).await;
         leases.await;
-        written.map(|()| true).map_err(partly_applied)
+        written.and(pruned).map(|()| true).map_err(partly_applied)
     }
 
     async fn wait_for_writer(

@@ -162,7 +162,9 @@ impl Merge<'_> {
         } else {
             Origin::Created
         };
-        self.ledger.keys.insert(id.clone(), OwnedKey { origin, fingerprint, active: key.active });
+        // A file that repeats a deactivation must not take it over, or its predecessor would undo it.
+        let active = key.active || (is_deactivated && unchanged.is_some());
+        self.ledger.keys.insert(id.clone(), OwnedKey { origin, fingerprint, active });
         if is_deleted {
             return Ok(());
         }
