@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use kodiak_storage_api::{NodeError, checked_json};
@@ -20,6 +21,7 @@ use crate::engine::compact::is_referenced;
 use crate::engine::fault::{self, StateFile};
 use crate::engine::folder::{Folder, VOLUMES};
 use crate::engine::index::{Family, Index, WriteBatch, encode};
+use crate::engine::scan;
 use crate::engine::volume::VolumeSet;
 use crate::engine::writer::Shared;
 
@@ -113,7 +115,10 @@ impl LogIdentity {
     /// closed. A replicated device forgets such segments, because repair restores their data.
     pub fn review_changed(&mut self, shared: &Shared, is_replicated: bool) {
         let is_needed = |number: u32| {
-            let present = shared.applier.volumes.get(number).map_or(0, |volume| volume.sealed_len());
+            // A copy of an open segment ends in zeros, so its length says too much.
+            let present = shared.applier.volumes.get(number).map_or(0, |volume| {
+                scan::walk(&volume, 0, false, |_, _| ControlFlow::Continue(())).map_or(0, |walked| walked.end)
+            });
             is_referenced(shared, number, &(present..u64::MAX)) == Ok(true)
         };
         let changed = std::mem::take(&mut self.changed).into_iter().take(MAX_REVIEWED);

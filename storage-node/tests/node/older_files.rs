@@ -150,7 +150,7 @@ async fn a_checkpoint_inside_a_record_loses_nothing() {
 
 #[tokio::test]
 async fn a_start_names_a_needed_segment_that_is_missing_or_cut_short() {
-    for keeps_header in [false, true] {
+    for mistake in ["missing", "cut", "zeros"] {
         let folder = tempfile::tempdir().unwrap();
         let rig = start(folder.path());
         let mut spread = Spread::create(&rig).await;
@@ -160,9 +160,10 @@ async fn a_start_names_a_needed_segment_that_is_missing_or_cut_short() {
 
         let segment = segments(&folder.path().join("d1")).remove(0);
         let current = fs::read(&segment).unwrap();
-        match keeps_header {
-            true => fs::write(&segment, &current[..64]).unwrap(),
-            false => fs::remove_file(&segment).unwrap(),
+        match mistake {
+            "cut" => fs::write(&segment, &current[..64]).unwrap(),
+            "zeros" => fs::write(&segment, [&current[..64], &[0; 1 << 20]].concat()).unwrap(),
+            _ => fs::remove_file(&segment).unwrap(),
         }
         for _ in 0..2 {
             let rig = start(folder.path());
