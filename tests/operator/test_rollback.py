@@ -287,6 +287,7 @@ def test_an_only_replica_serves_once_it_is_accepted(new_node):
 
     assert read(node.up()) == {UNAVAILABLE}
     assert "kodiak device accept d1" in advice(node)
+    assert node.cli("status", check=False).returncode == 3
 
     node.cli("device", "accept", "d1")
     assert read(node) == {"old"}

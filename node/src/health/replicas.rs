@@ -18,6 +18,8 @@ pub(super) struct Device<'a> {
     /// The same, but devices whose indexes share a disk count as one.
     pub outage_disk: Result<u64, &'a str>,
     pub is_full: bool,
+    /// It serves nothing that it has not backfilled.
+    pub is_rolled_back: bool,
 }
 
 /// What a device has reported of one tree.
@@ -80,6 +82,7 @@ impl Replicas<'_> {
         // While every primary responds, half of them overlap every majority. One or two are served during a backfill.
         match self.rule.blocks {
             Some(Protection::Erasure(code)) => self.complete.len() >= code.data(),
+            _ if self.complete.is_empty() && self.up.iter().all(|it| it.is_rolled_back) => false,
             _ if self.assigned.len() <= 2 => true,
             _ => self.complete.len() >= self.read_quorum().min(self.assigned.len().div_ceil(2)),
         }
@@ -143,6 +146,7 @@ impl<'a> Inventory<'a> {
                         disk,
                         outage_disk,
                         is_full: status.report.full_devices.contains(name),
+                        is_rolled_back: status.report.rolled_back.contains(name),
                     },
                     lacking: holding.lacking.iter().copied().collect(),
                     digests: holding.whole.iter().copied().collect(),
