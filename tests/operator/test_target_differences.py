@@ -185,7 +185,7 @@ def test_the_status_names_a_refusal_after_the_end_of_the_rules(near, far, mock, 
 def test_verify_finds_a_copy_whose_original_became_private_without_rules(near, far, published):
     near.s3.delete_bucket_replication(**B)
     near.s3.put_object_acl(**B, Key="closed", ACL="private")
-    near.replicate({"Status": "Enabled", "Filter": {"Prefix": "new/"}, "ExistingObjectReplication": {"Status": "Disabled"}})
+    near.replicate({"Filter": {"Prefix": "new/"}, "ExistingObjectReplication": {"Status": "Disabled"}})
     near.catch_up()
     assert public_keys(far) == list(published)
 

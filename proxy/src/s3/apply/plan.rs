@@ -328,20 +328,7 @@ impl Planner<'_> {
             Setting::Ownership if Ownership::disables_acls(bucket) && has_grants(bucket) => {
                 return Err(acl_conflicts_with_ownership());
             }
-            Setting::Policy => {
-                let policy = stored::<Policy>(self.front, bucket)?;
-                let is_blocked = policy.is_public() && PublicAccessBlock::of(bucket).block_public_policy;
-                refuse_if(is_blocked, "The policy is public, and the bucket has BlockPublicPolicy enabled.")?;
-                let old =
-                    plan.call.record.as_ref().and_then(|old| store.setting::<Policy>(old).ok().flatten());
-                // A policy that was deleted by hand must be able to return, even if a user that it denies has gone.
-                let owned = self.iam.ledger.owned_settings(plan.call.bucket(), plan.call.record.as_deref());
-                let old = old.or_else(|| owned.contains_key("policy").then(|| policy.clone()));
-                let author = &plan.call.principal;
-                plan.warnings =
-                    self.iam.check_bucket_policy(self.front, &policy, old.as_deref(), author).await?;
-                plan.claims_name |= policy.allows_anonymous();
-            }
+            Setting::Policy => self.check_policy(plan).await?,
             Setting::Lifecycle => {
                 let lifecycle = stored::<Lifecycle>(self.front, bucket)?;
                 self.front.check_transitions(account, bucket.policy, &lifecycle).await?;
@@ -372,6 +359,22 @@ impl Planner<'_> {
             }
             _ => {}
         }
+        Ok(())
+    }
+
+    async fn check_policy(&self, plan: &mut BucketPlan<'_>) -> Result {
+        let store = &self.front.store;
+        let bucket = &plan.after;
+        let policy = stored::<Policy>(self.front, bucket)?;
+        let is_blocked = policy.is_public() && PublicAccessBlock::of(bucket).block_public_policy;
+        refuse_if(is_blocked, "The policy is public, and the bucket has BlockPublicPolicy enabled.")?;
+        let old = plan.call.record.as_ref().and_then(|old| store.setting::<Policy>(old).ok().flatten());
+        // A policy that was deleted by hand must be able to return, even if a user that it denies has gone.
+        let owned = self.iam.ledger.owned_settings(plan.call.bucket(), plan.call.record.as_deref());
+        let old = old.or_else(|| owned.contains_key("policy").then(|| policy.clone()));
+        let author = &plan.call.principal;
+        plan.warnings = self.iam.check_bucket_policy(self.front, &policy, old.as_deref(), author).await?;
+        plan.claims_name |= policy.allows_anonymous();
         Ok(())
     }
 
