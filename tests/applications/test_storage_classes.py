@@ -14,6 +14,12 @@ RULES = [
     ("mixed-disks.md", "Move cold data to the hard disks", "bulk"),
 ]
 CONFIGURATION = """
+terraform {
+  required_providers {
+    aws = { source = "registry.terraform.io/hashicorp/aws" }
+  }
+}
+
 resource "aws_s3_bucket_lifecycle_configuration" "photos" {
   bucket = "photos"
   rule {
