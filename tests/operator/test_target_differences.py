@@ -173,6 +173,24 @@ def test_a_setting_from_before_the_end_of_the_rules_makes_copies_private(near, f
     assert public_keys(far) == []
 
 
+def test_a_change_that_waits_for_a_retry_outlasts_the_rules(near, far, mock, published):
+    working = mock.quirk
+
+    def refuse_the_key(request):
+        is_offer = request.query.get("kodiak-replica") == "offer"
+        return error(403, "AccessDenied") if is_offer or "acl" in request.query else working(request)
+
+    mock.quirk = refuse_the_key
+    near.s3.put_object_acl(**B, Key="closed", ACL="private")
+    wait_until("the key waits for a retry", lambda: near.report()["failed"] == 1 and near.report()["backlog"] == 1)
+    mock.quirk = lambda _: error(503, "ServiceUnavailable")
+    near.s3.delete_bucket_replication(**B)
+    wait_until("status names the bucket", lambda: ending_findings(near))
+
+    mock.quirk = working
+    wait_until("the copy is private", lambda: public_keys(far) == ["deleted", "kept"])
+
+
 def test_the_status_names_a_refusal_after_the_end_of_the_rules(near, far, mock, published):
     mock.quirk = lambda _: error(503, "ServiceUnavailable")
     near.s3.put_object_acl(**B, Key="closed", ACL="private")

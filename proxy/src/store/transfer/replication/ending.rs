@@ -134,7 +134,7 @@ impl Sender {
         Ok(())
     }
 
-    async fn withdraw_key(&self, key: &str) -> Result<()> {
+    async fn withdraw_key(&self, key: &str, task: Task<'_>) -> Result<()> {
         if !self.replication.rules.is_kodiak {
             return self.sync(key, Task::All).await;
         }
@@ -144,7 +144,7 @@ impl Sender {
             let (ids, has_more) = Box::pin(self.job.store.ids_after(&state, after)).await?;
             after = ids.last().copied();
             for id in ids {
-                if self.has_become_private(key, &state, id, Task::All).await? {
+                if self.has_become_private(key, &state, id, task).await? {
                     self.offer_withdrawal(key, id, Task::All).await?;
                 }
             }
@@ -200,11 +200,25 @@ async fn send(job: &Job, bucket: Option<Arc<Directory>>, state: &State, is_kodia
     };
     job.for_each_kept(send_change).await?;
 
-    let ending = state.ending.as_ref().filter(|ending| ending.needs_scan);
-    let Some((bucket, ending)) = bucket.zip(ending) else { return Ok(()) };
+    let Some(ending) = &state.ending else { return Ok(()) };
+    let retries = job.id.keys();
+    // A change that has failed once is known only by its key.
+    while (is_kodiak || state.has_public_copies) && retries.exists(&job.store).await? {
+        let rows = retries.rows(&job.store, None, PAGE).await?;
+        for row in &rows {
+            let sent = async { Box::pin(sender()?.withdraw_key(&row.name, Task::Repair)).await }.await;
+            job.settle(&row.name, sent, ending.since).await?;
+            retries.remove(&job.store, &row.name, Precondition::None).await?;
+        }
+        if rows.len() < PAGE {
+            break;
+        }
+    }
+
+    let Some(bucket) = bucket.filter(|_| ending.needs_scan) else { return Ok(()) };
     let keys = local_keys(&job.store, &bucket, None, false, |_| true);
     let scan = keys.try_for_each_concurrent(CONCURRENT_KEYS, |key| async move {
-        let sent = async { Box::pin(sender()?.withdraw_key(&key.name)).await }.await;
+        let sent = async { Box::pin(sender()?.withdraw_key(&key.name, Task::All)).await }.await;
         job.settle(&key.name, sent, ending.since).await
     });
     scan.await
