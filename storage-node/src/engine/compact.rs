@@ -312,6 +312,18 @@ fn throttle(device: &Device, begun: Instant, copied: u64, rate: u64) {
 
 /// Whether the index points into a segment, at these offsets. Scans the index.
 pub fn is_referenced(shared: &Shared, number: u32, offsets: &Range<u64>) -> Result<bool, NodeError> {
+    let visited = visit_locations(shared, |location| {
+        let is_inside = location.volume == number && offsets.contains(&location.offset);
+        if is_inside { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    Ok(visited?.is_break())
+}
+
+/// Visits each log location that the index refers to.
+pub fn visit_locations(
+    shared: &Shared,
+    mut visit: impl FnMut(Location) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, NodeError> {
     let index = &shared.applier.index;
     for family in [Family::Objects, Family::Blocks, Family::Directories] {
         let mut options = rocksdb::ReadOptions::default();
@@ -323,14 +335,14 @@ pub fn is_referenced(shared: &Shared, number: u32, offsets: &Range<u64>) -> Resu
                 Family::Directories => decode::<StoredDirectory>(value)?.location,
                 _ => parse_location(value)?,
             };
-            if location.volume == number && offsets.contains(&location.offset) {
-                return Ok(true);
+            if visit(location).is_break() {
+                return Ok(ControlFlow::Break(()));
             }
             iterator.next();
         }
         iterator.status().map_err(|error| index.failed(error))?;
     }
-    Ok(false)
+    Ok(ControlFlow::Continue(()))
 }
 
 fn live_needle(

@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kodiak_storage_api::checked_json;
 use parking_lot::Mutex;
@@ -38,6 +39,7 @@ struct Note {
 pub struct LogEnd {
     folder: Arc<Folder>,
     saved: Mutex<Option<Note>>,
+    is_failing: AtomicBool,
 }
 
 impl LogEnd {
@@ -45,7 +47,7 @@ impl LogEnd {
     pub fn open(folder: Arc<Folder>, log: Option<LogId>) -> LogEnd {
         let content = std::fs::read(folder.path.join(FILE)).unwrap_or_default();
         let note = checked_json::from_slice::<Note>(&content).ok().filter(|note| Some(note.log) == log);
-        LogEnd { folder, saved: Mutex::new(note) }
+        LogEnd { folder, saved: Mutex::new(note), is_failing: false.into() }
     }
 
     /// The number after the last noted segment.
@@ -87,8 +89,15 @@ impl LogEnd {
         let ends = sealed.chain([(open, end)]).filter(|(_, end)| *end > FIRST_NEEDLE).collect();
 
         let note = Note { log, ends };
-        if saved.as_ref() != Some(&note) && self.write(&note).is_ok() {
-            *saved = Some(note);
+        if saved.as_ref() == Some(&note) {
+            return;
+        }
+        let written = self.write(&note);
+        let was_failing = self.is_failing.swap(written.is_err(), Ordering::Relaxed);
+        match written {
+            Ok(()) => *saved = Some(note),
+            Err(_) if was_failing => {}
+            Err(error) => tracing::warn!(device = shared.name, %error, "failed to write {FILE}"),
         }
     }
 

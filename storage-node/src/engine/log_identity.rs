@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use kodiak_storage_api::{NodeError, checked_json};
@@ -17,11 +16,10 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::compact::is_referenced;
 use crate::engine::fault::{self, StateFile};
 use crate::engine::folder::{Folder, VOLUMES};
 use crate::engine::index::{Family, Index, WriteBatch, encode};
-use crate::engine::scan;
+use crate::engine::short_segments;
 use crate::engine::volume::VolumeSet;
 use crate::engine::writer::Shared;
 
@@ -31,8 +29,6 @@ const MANIFEST: &str = "segments.json";
 const ID_FILE: &str = "log-id.json";
 /// The key of the [`LogId`] in [`Family::Volumes`]. No release takes a key of this length for a segment's number.
 const INDEX_KEY: &[u8] = b"log-id";
-/// A crash during compaction leaves changed segments too, and each costs a scan of the index.
-const MAX_REVIEWED: usize = 4;
 
 /// The random ID of one device's log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -54,8 +50,8 @@ pub struct LogIdentity {
     /// `None` if the disk has not taken the first write of an ID. The next start tries again.
     id: Option<LogId>,
     saved: Mutex<Option<Manifest>>,
-    /// The segments that were missing at the start or had another length, with their listed salt and length.
-    changed: BTreeMap<u32, (u32, Option<u64>)>,
+    /// The segments that were missing or short at the start. They keep their listed salt and length.
+    lacking: BTreeMap<u32, (u32, Option<u64>)>,
 }
 
 impl LogIdentity {
@@ -73,7 +69,7 @@ impl LogIdentity {
             Some(found) => Some(found),
             None => expected,
         };
-        Ok(LogIdentity { folder, id, saved: Mutex::new(manifest), changed: BTreeMap::new() })
+        Ok(LogIdentity { folder, id, saved: Mutex::new(manifest), lacking: BTreeMap::new() })
     }
 
     /// The number after the last listed segment. Reusing the number of a missing one would make its successor look
@@ -100,41 +96,27 @@ impl LogIdentity {
                 self.id = Some(id);
             }
         }
-
-        let Some(manifest) = self.saved.get_mut() else { return Ok(()) };
-        for (&number, &salt) in &manifest.salts {
-            let length = manifest.lengths.get(&number).copied();
-            if volumes.get(number).is_none_or(|volume| length.is_some_and(|it| it != volume.sealed_len())) {
-                self.changed.insert(number, (salt, length));
-            }
-        }
         Ok(())
     }
 
-    /// Asks for a search for lost objects if the index refers to a part of a segment that has gone while the device was
-    /// closed. A replicated device forgets such segments, because repair restores their data.
-    pub fn review_changed(&mut self, shared: &Shared, is_replicated: bool) {
-        let is_needed = |number: u32| {
-            // A copy of an open segment ends in zeros, so its length says too much.
-            let present = shared.applier.volumes.get(number).map_or(0, |volume| {
-                scan::walk(&volume, 0, false, |_, _| ControlFlow::Continue(())).map_or(0, |walked| walked.end)
-            });
-            is_referenced(shared, number, &(present..u64::MAX)) == Ok(true)
-        };
-        let changed = std::mem::take(&mut self.changed).into_iter().take(MAX_REVIEWED);
-        let lacking: BTreeMap<_, _> = changed.filter(|(number, _)| is_needed(*number)).collect();
+    /// Call it after the replay. Asks for a search for lost objects if the index refers to a part of a segment that has
+    /// gone while the device was closed. A replicated device forgets such segments, because repair restores their data.
+    pub fn review_lengths(&mut self, shared: &Shared, is_replicated: bool) {
+        let Some(manifest) = self.saved.get_mut() else { return };
+        let length = |number: u32| manifest.lengths.get(&number).copied();
+        let short = short_segments::find(shared, manifest.salts.keys().map(|&it| (it, length(it))));
 
-        if !lacking.is_empty() {
+        if !short.is_empty() {
             self.folder.set_unchecked(true);
         }
         if !is_replicated {
-            self.changed = lacking;
+            self.lacking = short.into_iter().map(|it| (it, (manifest.salts[&it], length(it)))).collect();
         }
     }
 
-    /// See [`LogIdentity::review_changed`].
+    /// See [`LogIdentity::review_lengths`].
     pub fn lacking(&self) -> impl Iterator<Item = u32> {
-        self.changed.keys().copied()
+        self.lacking.keys().copied()
     }
 
     pub fn id(&self) -> Option<LogId> {
@@ -145,11 +127,12 @@ impl LogIdentity {
     pub fn list_segments(&self, volumes: &VolumeSet, open: u32) {
         let Some(id) = self.id else { return };
         let mut saved = self.saved.lock();
-        let present = volumes.all().into_iter().map(|volume| {
-            (volume.number, (volume.salt.0, (volume.number < open).then(|| volume.sealed_len())))
-        });
+        let present =
+            volumes.all().into_iter().filter(|it| !self.lacking.contains_key(&it.number)).map(|volume| {
+                (volume.number, (volume.salt.0, (volume.number < open).then(|| volume.sealed_len())))
+            });
         let mut manifest = Manifest { id, salts: BTreeMap::new(), lengths: BTreeMap::new() };
-        for (number, (salt, length)) in present.chain(self.changed.clone()) {
+        for (number, (salt, length)) in present.chain(self.lacking.clone()) {
             manifest.salts.insert(number, salt);
             manifest.lengths.extend(length.map(|length| (number, length)));
         }

@@ -25,6 +25,7 @@ pub(crate) mod recover;
 pub(crate) mod reserve;
 pub(crate) mod rows;
 pub(crate) mod scan;
+mod short_segments;
 pub(crate) mod sources;
 mod tables;
 pub(crate) mod volume;

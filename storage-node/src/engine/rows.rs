@@ -27,13 +27,15 @@ struct Target<'a> {
     from: Checkpoint,
     rows: HashMap<DirectoryKey, Vec<Row>>,
     collected: usize,
+    /// Whether it has stored any entry.
+    has_received: bool,
     /// The first error of its index. It receives nothing afterwards, and the other targets go on.
     failure: Option<NodeError>,
 }
 
 impl<'a> Target<'a> {
     fn new(index: usize, shared: &'a Shared, from: Checkpoint) -> Target<'a> {
-        Target { index, shared, from, rows: HashMap::new(), collected: 0, failure: None }
+        Target { index, shared, from, rows: HashMap::new(), collected: 0, has_received: false, failure: None }
     }
 
     fn add(&mut self, key: DirectoryKey, rows: &[Row]) {
@@ -49,6 +51,7 @@ impl<'a> Target<'a> {
         for (key, rows) in self.rows.drain() {
             if self.failure.is_none() {
                 let put = self.shared.directories.put_rows(&key, rows.iter(), Fence::Down);
+                self.has_received |= put.is_ok();
                 // The container is gone, or this device does not hold it.
                 self.failure = put.err().filter(|error| *error != NodeError::NoDirectory);
             }
@@ -71,10 +74,13 @@ pub fn exchange(devices: &[&Shared]) -> HashMap<usize, NodeError> {
         let mut targets = Vec::new();
         let mut failures = Vec::new();
         for shared in devices {
-            let Some(from) = shared.sources.plan(source.number, &source.sources, checkpoint) else {
+            let is_empty = shared.directories.is_empty();
+            let Some(from) =
+                shared.sources.plan(source.number, &source.sources, checkpoint, is_empty != Ok(true))
+            else {
                 continue;
             };
-            match shared.directories.is_empty() {
+            match is_empty {
                 // A new disk must not make the node read all other disks.
                 Ok(true) => shared.sources.replayed(source.number),
                 Ok(false) => targets.push(Target::new(shared.number, shared, from)),
@@ -86,6 +92,9 @@ pub fn exchange(devices: &[&Shared]) -> HashMap<usize, NodeError> {
             tracing::error!(device = source.name, %error, "failed to replay listing entries for other devices");
         }
         for target in targets {
+            if target.has_received {
+                target.shared.sources.recovered(source.number);
+            }
             match target.failure {
                 Some(error) => failures.push((target.index, error)),
                 None if read == Ok(true) => target.shared.sources.replayed(source.number),

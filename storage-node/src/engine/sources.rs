@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::engine::fault::{self, StateFile};
 use crate::engine::folder::Folder;
+use crate::engine::log_identity::LogId;
 use crate::engine::recover::Checkpoint;
 
 const FILE: &str = "listing-sources.json";
@@ -51,6 +52,9 @@ struct Source {
 #[derive(Serialize, Deserialize, Clone, PartialEq, Eq)]
 struct Stored {
     format: u32,
+    /// This device's log. Releases up to 0.4.0 leave it out.
+    #[serde(default)]
+    log: Option<LogId>,
     /// By device name. Devices that are no longer configured stay, in case they return.
     sources: BTreeMap<String, Source>,
 }
@@ -85,6 +89,8 @@ pub struct Opened {
     pub is_empty: bool,
     /// Its index is being built from the start of the log.
     pub is_rebuilt: bool,
+    /// The ID of its log.
+    pub log: Option<LogId>,
 }
 
 /// The sources of one device.
@@ -103,12 +109,18 @@ impl Sources {
     pub fn open(folder: Arc<Folder>, names: &[Option<String>], opened: &Opened) -> io::Result<Sources> {
         let read = fault::read_state::<Stored>(folder.disk.as_ref(), &folder.path.join(FILE))?;
         let is_legacy = matches!(read, StateFile::Missing) && !opened.is_empty;
+        let is_own = |stored: &Stored| stored.log.zip(opened.log).is_none_or(|(found, own)| found == own);
         let (saved, unlisted) = match read {
-            StateFile::Intact(stored) if stored.format == FORMAT => (Some(stored), Entries::None),
+            StateFile::Intact(stored) if stored.format == FORMAT && is_own(&stored) => {
+                (Some(stored), Entries::None)
+            }
             StateFile::Missing if opened.is_empty => (None, Entries::None),
             StateFile::Missing => (None, Entries::Flushed),
             StateFile::Intact(_) | StateFile::Damaged(_) => {
-                tracing::error!(device = folder.name, "{FILE} is damaged: replaying the other devices' logs");
+                tracing::error!(
+                    device = folder.name,
+                    "{FILE} is damaged or another disk's: replaying the other devices' logs"
+                );
                 (None, Entries::Unflushed)
             }
         };
@@ -123,7 +135,7 @@ impl Sources {
         }
 
         let state = Mutex::new(State {
-            current: Stored { format: FORMAT, sources },
+            current: Stored { format: FORMAT, log: opened.log, sources },
             saved,
             has_copied: false,
             has_received: false,
@@ -154,9 +166,18 @@ impl Sources {
     }
 
     /// Decides where the replay of a source's log begins. `None` if it has been replayed already. `theirs` and
-    /// `checkpoint` belong to the source. [`Sources::save`] must follow before either device accepts writes.
-    pub fn plan(&self, source: usize, theirs: &Sources, checkpoint: Checkpoint) -> Option<Checkpoint> {
+    /// `checkpoint` belong to the source. `has_listings` says whether this device has any account or container.
+    /// [`Sources::save`] must follow before either device accepts writes.
+    pub fn plan(
+        &self,
+        source: usize,
+        theirs: &Sources,
+        checkpoint: Checkpoint,
+        has_listings: bool,
+    ) -> Option<Checkpoint> {
         let peer = self.peer(source).filter(|peer| peer.pending.load(Ordering::Acquire))?;
+        // The file may be an older copy, so `none` shortens the replay only where no entry can have arrived since.
+        let expects_none = !has_listings || self.folder.health.deadline.is_replicated.load(Ordering::Relaxed);
         let mut state = self.state.lock();
         let source = state.current.sources.get_mut(&peer.name)?;
         // A source whose checkpoint has moved back may have been rolled back, and its log may have deleted entries.
@@ -164,7 +185,7 @@ impl Sources {
         let earliest = if is_independent { source.position } else { Checkpoint::START };
         source.position = if self.is_rebuilt {
             Checkpoint::START
-        } else if source.entries == Entries::None || self.is_legacy && theirs.is_legacy {
+        } else if source.entries == Entries::None && expects_none || self.is_legacy && theirs.is_legacy {
             checkpoint
         } else {
             // The source's checkpoint is the earlier one if the source was wiped.
@@ -177,6 +198,15 @@ impl Sources {
     pub fn replayed(&self, source: usize) {
         if let Some(peer) = self.peer(source) {
             peer.pending.store(false, Ordering::Release);
+        }
+    }
+
+    /// Records that a replay has put entries from a source's log. An older copy of the file does not know of them.
+    pub fn recovered(&self, source: usize) {
+        let Some(peer) = self.peer(source).filter(|_| !self.is_rebuilt) else { return };
+        if let Some(source) = self.state.lock().current.sources.get_mut(&peer.name) {
+            source.entries = Entries::Unflushed;
+            peer.flush.store(DIRTY, Ordering::Release);
         }
     }
 

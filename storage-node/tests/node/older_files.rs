@@ -175,3 +175,80 @@ async fn a_start_names_a_needed_segment_that_is_missing_or_cut_short() {
         assert_whole(folder.path(), &spread).await;
     }
 }
+
+#[tokio::test]
+async fn a_start_names_an_older_copy_of_the_segment_that_holds_the_checkpoint() {
+    let folder = tempfile::tempdir().unwrap();
+    let rig = start(folder.path());
+    let mut spread = Spread::create(&rig).await;
+    spread.put(&rig, "early", &[0, 1]).await;
+    let segment = segments(&folder.path().join("d1")).remove(0);
+    let older = fs::read(&segment).unwrap();
+    spread.put(&rig, "late", &[0, 1]).await;
+    rig.stop();
+
+    let current = fs::read(&segment).unwrap();
+    fs::write(&segment, older).unwrap();
+    for _ in 0..2 {
+        let rig = start(folder.path());
+        assert_eq!(rig.node.lacking_segments(), std::slice::from_ref(&segment));
+        assert!(rig.node.needs_check());
+        rig.stop();
+    }
+
+    fs::write(&segment, current).unwrap();
+    assert_whole(folder.path(), &spread).await;
+}
+
+#[tokio::test]
+async fn a_start_names_every_missing_segment() {
+    let folder = tempfile::tempdir().unwrap();
+    let rig = start(folder.path());
+    let mut spread = Spread::create(&rig).await;
+    rig.stop();
+    // Each start begins a segment.
+    for round in 0..8 {
+        let rig = start(folder.path());
+        spread.put(&rig, &format!("round{round}-"), &[0]).await;
+        rig.stop();
+    }
+
+    let missing = segments(&folder.path().join("d1")).split_off(1);
+    assert_eq!(missing.len(), 8);
+    missing.iter().for_each(|segment| fs::remove_file(segment).unwrap());
+    assert_eq!(start(folder.path()).node.lacking_segments(), missing);
+}
+
+#[tokio::test]
+async fn a_wrong_list_of_sources_hides_no_listing_entry_after_a_crash() {
+    let other = tempfile::tempdir().unwrap();
+    for round in 0..3 {
+        let rig = start(other.path());
+        rig.create(&rig.paths_on(1, &format!("a/round{round}-"), 1)[0]).await;
+        rig.stop();
+    }
+
+    for mistake in ["older", "another store's"] {
+        let folder = tempfile::tempdir().unwrap();
+        let (live, killed) = (folder.path().join("live"), folder.path().join("killed"));
+        let rig = start(&live);
+        let mut spread = Spread::create(&rig).await;
+        rig.node.checkpoint().unwrap();
+        copy(&live.join("d1"), &killed.join("d1"));
+        spread.put(&rig, "object", &[0, 1]).await;
+
+        // The node was killed after the checkpoint of d2, and before that of d1.
+        rig.node.checkpoint().unwrap();
+        copy(&live.join("d1/volumes"), &killed.join("d1/volumes"));
+        copy(&live.join("d2"), &killed.join("d2"));
+        rig.stop();
+        if mistake != "older" {
+            fs::copy(other.path().join("d1/listing-sources.json"), killed.join("d1/listing-sources.json"))
+                .unwrap();
+        }
+
+        assert_whole(&killed, &spread).await;
+        let sources = fs::read_to_string(killed.join("d1/listing-sources.json")).unwrap();
+        assert!(sources.contains(r#""flushed""#), "{mistake}: {sources}");
+    }
+}
