@@ -5,13 +5,14 @@
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use kodiak_service::chunks::find_space;
 use kodiak_service::db::Database;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::generation::{self, Generation};
 use super::records::StoreRecord;
@@ -24,6 +25,8 @@ pub(crate) const FILE: &str = "database.generation";
 /// From one advance to the next. A generation is recorded only after it has lasted this long, so a PostgreSQL failover
 /// that loses the last commits does not stop the control plane.
 const INTERVAL: Duration = Duration::from_secs(30);
+/// How soon a change to an SQLite database gets a generation. SQLite has no standby, so that is recorded at once.
+const SQLITE_INTERVAL: Duration = Duration::from_secs(1);
 /// The first pause after a failure. It doubles up to [`INTERVAL`].
 const RETRY: Duration = Duration::from_secs(1);
 /// The longest that an unresponsive store or database delays a shutdown.
@@ -39,6 +42,8 @@ pub(crate) struct History {
     is_older: AtomicBool,
     /// Whether SQLite's file may lack the last advance.
     needs_checkpoint: AtomicBool,
+    /// The last change to SQLite's log that the node's record covers.
+    covered_change: Mutex<Option<SystemTime>>,
 }
 
 impl History {
@@ -51,6 +56,7 @@ impl History {
             expected: read_node(settings, id).into(),
             is_older: AtomicBool::new(false),
             needs_checkpoint: AtomicBool::new(false),
+            covered_change: Mutex::default(),
         }
     }
 
@@ -93,7 +99,7 @@ impl History {
                 Ok(number) => {
                     previous = Some(number);
                     retry = RETRY;
-                    sleep(INTERVAL).await;
+                    self.wait_for_next_step(database).await;
                 }
                 // `kodiak status` reports each cause: an older copy, or a store or database that is down or full.
                 Err(error) => {
@@ -106,6 +112,40 @@ impl History {
                 }
             }
         }
+    }
+
+    /// Meanwhile follows each change to an SQLite database, so that a crash leaves no older copy that looks current.
+    async fn wait_for_next_step(&self, database: &Database) {
+        if self.settings.database.url.is_some() {
+            return sleep(INTERVAL).await;
+        }
+
+        let end = Instant::now() + INTERVAL;
+        while Instant::now() < end {
+            sleep(SQLITE_INTERVAL).await;
+            let covered = *self.covered_change.lock();
+            if self.last_sqlite_change().await != covered
+                && let Err(error) = self.cover_change(database).await
+            {
+                tracing::debug!(error = format!("{error:#}"), "failed to record the generation of a change");
+            }
+        }
+    }
+
+    async fn cover_change(&self, database: &Database) -> Result<()> {
+        let number = self.advance(database).await?;
+        let change = self.last_sqlite_change().await;
+        self.compare_file(database).await?;
+        self.record_on_node(number).await?;
+        *self.covered_change.lock() = change;
+        Ok(())
+    }
+
+    /// When SQLite last wrote to its log. Unlike a count of transactions, it ignores those that changed nothing.
+    async fn last_sqlite_change(&self) -> Option<SystemTime> {
+        let mut log = self.settings.database.file.clone().into_os_string();
+        log.push("-wal");
+        tokio::fs::metadata(log).await.ok()?.modified().ok()
     }
 
     /// Call it after the last commit of this process. Every copy from before then becomes an older one.
@@ -157,14 +197,19 @@ impl History {
 
     /// Tries both records, even if one fails.
     async fn record(&self, number: i64, in_store: i64) -> Result<()> {
-        self.expected.fetch_max(number, Ordering::AcqRel);
-        let path = path(&self.settings);
-        let text = encode(&self.id, number);
-        let on_node = tokio::task::spawn_blocking(move || data::write_secret(&path, text.as_bytes())).await?;
+        let on_node = self.record_on_node(number).await;
         if number > in_store {
             self.store.write_generation(&self.id, number).await?;
         }
         on_node
+    }
+
+    /// The record never goes back.
+    async fn record_on_node(&self, number: i64) -> Result<()> {
+        let number = self.expected.fetch_max(number, Ordering::AcqRel).max(number);
+        let path = path(&self.settings);
+        let text = encode(&self.id, number);
+        tokio::task::spawn_blocking(move || data::write_secret(&path, text.as_bytes())).await?
     }
 }
 
