@@ -381,6 +381,17 @@ impl Disks {
         Ok(identity.disk)
     }
 
+    /// Takes this start off the list, for a disk that has turned out to be an older copy. The original then still
+    /// matches if the operator puts it back, and so does the copy.
+    ///
+    /// # Errors
+    /// When the slot holds another disk, or the list cannot be saved.
+    pub fn forget_start(&mut self, slot: &Slot) -> Result<(), DiskError> {
+        let before = self.check(slot)?.before;
+        self.known.entry(slot.device.clone()).and_modify(|known| known.start = before);
+        self.save()
+    }
+
     fn check(&self, slot: &Slot) -> Result<Identity, DiskError> {
         let (device, path) = (slot.device.clone(), slot.path.clone());
         let Some(known) = self.known.get(&device) else { return Err(DiskError::Unknown { device }) };

@@ -295,6 +295,25 @@ def test_an_only_replica_serves_once_it_is_accepted(new_node):
     assert "no rolled-back device d1" in refusal(node, "device", "accept", "d1")
 
 
+def test_the_original_of_an_only_replica_can_be_put_back(new_node):
+    node = new_node().up("--services", "none", "--devices", 1)
+    disk = node.folder / "d1"
+    write(node, "old")
+    restore = snapshot(node, disk)
+    write(node, "new")
+    node.stop()
+    restore()
+    assert read(node.up().restart()) == {UNAVAILABLE}
+    node.stop()
+
+    shutil.rmtree(disk)
+    next(node.folder.parent.glob(f"snapshot-{node.name}-d1.current")).rename(disk)
+    assert "kodiak device accept d1" in advice(node.up())
+    node.cli("device", "accept", "d1")
+    assert read(node) == {"new"}
+    assert read(node.restart()) == {"new"}
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("lost", ["positions-*.json", "devices-*.json"])
 def test_a_standalone_node_backfills_a_disk_whatever_its_data_directory_has_lost(new_node, lost):

@@ -340,7 +340,7 @@ impl Summary {
                     "Device {name} of node {node} was rolled back, and has no vote until it is backfilled. Bring back \
                      any node or disk that is down. If that is impossible, or the backfill still does not start, run \
                      `kodiak device accept {name}` on {node}, which can bring back outdated objects. That also helps if \
-                     only the disk's position.json is an older copy."
+                     you have put the current disk back, or only its position.json is an older copy."
                 );
                 self.add(Code::DEVICE_ROLLED_BACK, message);
             }

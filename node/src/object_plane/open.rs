@@ -13,6 +13,7 @@ use kodiak_storage_node::repair::forget_last_pass;
 use kodiak_storage_node::{FailedDevice, Node};
 
 use crate::clock::Timekeeper;
+use crate::config::data;
 use crate::config::settings::Settings;
 use crate::object_plane::member::{Enlisted, Machine};
 use crate::object_plane::placement::{key, key_bytes, placement};
@@ -65,6 +66,9 @@ pub fn with_object_plane<T>(
     time.devices_are_open();
     let done = runtime.block_on(async {
         let witness = Witness::start(settings, node.clone()).await?;
+        if let Err(error) = keep_originals_usable(settings, &node) {
+            tracing::warn!(error = format!("{error:#}"), "failed to update the list of disks");
+        }
         let plane = open(settings, machine, node.clone(), time, witness.clone()).await?;
         if accepts_disks {
             accept_needed_disks(settings, &plane).await?;
@@ -80,6 +84,15 @@ pub fn with_object_plane<T>(
         crate::process::skip_exit_handlers();
     }
     done
+}
+
+/// Starts with a rolled-back disk must not make its original look outdated, because that may hold the only replica.
+fn keep_originals_usable(settings: &Settings, node: &Node) -> Result<()> {
+    let rolled_back = node.rolled_back_devices();
+    for slot in data::slots(settings).iter().filter(|slot| rolled_back.contains(&slot.device)) {
+        standalone::disks(settings)?.forget_start(slot)?;
+    }
+    Ok(())
 }
 
 /// Accepts the rolled-back devices, unless the others can serve and backfill them.
