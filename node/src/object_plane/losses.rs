@@ -71,7 +71,8 @@ impl LossWatch {
         let describe = |marker: &PathBuf| {
             format!(
                 "log records of an only replica were destroyed, so any object on that device may be missing or \
-                 outdated. They return 503 until you accept that by deleting {}",
+                 outdated. They return 503 until you accept that by deleting {}. If you have an intact copy of the log \
+                 segment, first stop the node, put the copy back, and delete checkpoint.json in that folder",
                 marker.display()
             )
         };

@@ -42,7 +42,7 @@ pub(crate) struct History {
     is_older: AtomicBool,
     /// Whether SQLite's file may lack the last advance.
     needs_checkpoint: AtomicBool,
-    /// The last change to SQLite's log that the node's record covers.
+    /// The last change to SQLite's log that has a generation.
     covered_change: Mutex<Option<SystemTime>>,
 }
 
@@ -124,9 +124,12 @@ impl History {
         while Instant::now() < end {
             sleep(SQLITE_INTERVAL).await;
             let covered = *self.covered_change.lock();
-            if self.last_sqlite_change().await != covered
-                && let Err(error) = self.cover_change(database).await
-            {
+            let followed = match self.last_sqlite_change().await {
+                None => Ok(()),
+                change if change == covered => generation::empty_log(database).await,
+                Some(_) => self.cover_change(database).await,
+            };
+            if let Err(error) = followed {
                 tracing::debug!(error = format!("{error:#}"), "failed to record the generation of a change");
             }
         }
@@ -135,17 +138,17 @@ impl History {
     async fn cover_change(&self, database: &Database) -> Result<()> {
         let number = self.advance(database).await?;
         let change = self.last_sqlite_change().await;
-        self.compare_file(database).await?;
-        self.record_on_node(number).await?;
         *self.covered_change.lock() = change;
-        Ok(())
+        self.compare_file(database).await?;
+        // Only the store's record exposes an older copy of the whole data directory.
+        self.record(number, 0).await
     }
 
-    /// When SQLite last wrote to its log. Unlike a count of transactions, it ignores those that changed nothing.
+    /// When SQLite last wrote to its log, unless that is empty. A transaction that changes nothing does not count.
     async fn last_sqlite_change(&self) -> Option<SystemTime> {
         let mut log = self.settings.database.file.clone().into_os_string();
         log.push("-wal");
-        tokio::fs::metadata(log).await.ok()?.modified().ok()
+        tokio::fs::metadata(log).await.ok().filter(|log| log.len() > 0)?.modified().ok()
     }
 
     /// Call it after the last commit of this process. Every copy from before then becomes an older one.
