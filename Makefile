@@ -147,7 +147,7 @@ operator-smoke: dev ## Test the operator's commands briefly, on loopback
 	@scripts/packages $(OPERATOR_PACKAGES)
 	@scripts/postgres scripts/pytest -n 2 -m "not long" tests/operator
 
-mistakes-smoke: dev ## Check that a wrong placement key and an edited erasure code destroy nothing
+mistakes-smoke: dev ## Check that a wrong placement key, an edited erasure code and an older segment destroy nothing
 	@tests/mistakes/run tests/mistakes/test_smoke.py
 
 ##@ Parts of `make test-all`
@@ -187,7 +187,7 @@ operator: dev ## Test installation, growth, roles and database failures (the pac
 	@scripts/postgres scripts/pytest -n 2 --dist loadfile tests/operator
 
 mistakes: dev ## Make each file, setting and database wrong on one node, and check that nothing is lost (ARGS="-k placement")
-	@tests/mistakes/run tests/mistakes $(ARGS)
+	@tests/mistakes/run-all $(ARGS)
 
 server-test: server ## Install the package on an emulated Debian server with systemd and KVM (needs root)
 	@scripts/packages $(TEST_PACKAGES) $(CLOUD_PACKAGES) dpkg-dev

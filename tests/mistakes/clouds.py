@@ -1,11 +1,12 @@
-"""The two clouds. Each is built once, and copied back into place for each case."""
+"""The clouds. Each is built once, and copied back into place for each case."""
 
 import contextlib
 import copy
 import json
 import os
 import shutil
-from collections.abc import Iterator
+import signal
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -59,6 +60,14 @@ class Cloud:
     disks: int
     #: A little less than the bytes that the first policy stores for each byte of a block.
     overhead: float
+    #: The folders of a machine whose files get mistakes.
+    tops: tuple[str, ...] = ("data", "d1")
+    #: Whether the mistake follows a crash, and not a clean stop.
+    has_crashed = False
+    #: Whether a rolled-back disk can be backfilled.
+    has_replicas = True
+    #: Whether the node has restarted since its older files were copied.
+    has_restarted = True
 
     def __init__(self, sandbox: Sandbox) -> None:
         self._sandbox = sandbox
@@ -177,17 +186,22 @@ class Cloud:
                     node.configure(section, **keys)
 
             self.clock.set(1)
-            self._start_healthy()
-            contents.write_first(Clients(self.nodes[0], credentials, self.clock, TIMEOUT))
-            older = self._snapshot(f"{name}_older")
+            older, current = self._fill(name, contents, credentials)
+            return History(older, current, contents, credentials)
 
-            self.clock.set(3)
-            self._start_healthy()
-            self._grow()
-            contents.write_second(Clients(self.nodes[0], credentials, self.clock, TIMEOUT))
-            self._leave_orphan(credentials)
-            self._start_healthy()
-            return History(older, self._snapshot(name), contents, credentials)
+    def _fill(self, name: str, contents: Contents, credentials: Any) -> tuple[Snapshot, Snapshot]:
+        """Writes the contents. Returns a snapshot from halfway, and one from the end."""
+        self._start_healthy()
+        contents.write_first(Clients(self.nodes[0], credentials, self.clock, TIMEOUT))
+        older = self._snapshot(f"{name}_older")
+
+        self.clock.set(3)
+        self._start_healthy()
+        self._grow()
+        contents.write_second(Clients(self.nodes[0], credentials, self.clock, TIMEOUT))
+        self._leave_orphan(credentials)
+        self._start_healthy()
+        return older, self._snapshot(name)
 
     def _start_healthy(self) -> None:
         self.start([node for node in self.nodes if not node.is_running], self.clock.following())
@@ -215,11 +229,13 @@ class Cloud:
         # The jobs leave files of their own.
         self.run_jobs()
         self.stop(self.nodes)
+        return self._copy(name)
 
+    def _copy(self, name: str) -> Snapshot:
         snapshot = Snapshot(self._sandbox.folder / name, f"mistakes_{name}")
-        for node in self.nodes:
-            node.log.unlink()
         run("cp", "--archive", self.folder, snapshot.folder)
+        for node in self.nodes:
+            (snapshot.folder / node.log.name).unlink()
         self._save_database(snapshot.database)
         return snapshot
 
@@ -240,6 +256,65 @@ class Standalone(Cloud):
     def _grow(self) -> None:
         self._command("device", "add", "d5", self._disks_of(self.victim)[-1])
         self._command("cluster", "policy", "add", SECOND_POLICY, "--replicas", 3)
+
+
+class OneDisk(Cloud):
+    """What `kodiak up` creates by default. Its older files were copied while it ran, and it has not restarted since."""
+
+    name = "one-disk"
+    machines = 1
+    disks = 1
+    # `Standalone` has the same data directory.
+    tops: tuple[str, ...] = ("d1",)
+    has_replicas = False
+    has_restarted = False
+
+    def _create(self) -> None:
+        [node] = self.nodes
+        node.up("--services", "image,volume", "--device", *self._disks_of(node))
+
+    def _grow(self) -> None:
+        self._command("cluster", "policy", "add", SECOND_POLICY, "--replicas", 1)
+
+    def _fill(self, name: str, contents: Contents, credentials: Any) -> tuple[Snapshot, Snapshot]:
+        [node] = self.nodes
+        # With this clock, the thread that watches the disks runs.
+        self.start([node], self.clock.shifted())
+        self._grow()
+        contents.write_first(Clients(node, credentials, self.clock, TIMEOUT))
+
+        assert node.process, "the node has started"
+        node.process.send_signal(signal.SIGSTOP)
+        older = self._copy(f"{name}_older")
+        node.process.send_signal(signal.SIGCONT)
+
+        contents.write_second(Clients(node, credentials, self.clock, TIMEOUT))
+        if self.has_crashed:
+            self._wait_until_writes_are_noted()
+            node.kill()
+        self.stop([node])
+        return older, self._copy(name)
+
+    def _wait_until_writes_are_noted(self) -> None:
+        """A copy that lacks only the last seconds before a crash cannot be told from the current file."""
+        machine = self.victim.folder.parent
+        wait_until("the database is idle", lambda: (machine / "data/control.db-wal").stat().st_size == 0)
+        notes = {disk / "log-end.json": last_change(disk.glob("volumes/*.vol")) for disk in machine.glob("d?")}
+        wait_until("the writes are noted", lambda: all(last_change([note]) >= at for note, at in notes.items()))
+
+
+class OneDiskCrashed(OneDisk):
+    name = "one-disk-crashed"
+    tops = ("data", "d1")
+    has_crashed = True
+
+
+class TwoDisksCrashed(OneDisk):
+    """Without redundancy, a disk's listings depend on the other disk's log."""
+
+    name = "two-disks-crashed"
+    disks = 2
+    has_crashed = True
 
 
 class Cluster(Cloud):
@@ -280,6 +355,15 @@ class Cluster(Cloud):
 
     def _grow(self) -> None:
         self._command("cluster", "policy", "add", SECOND_POLICY, "--erasure", "2+1")
+
+
+CLOUDS: dict[str, type[Cloud]] = {
+    cloud.name: cloud for cloud in (Standalone, OneDisk, OneDiskCrashed, TwoDisksCrashed, Cluster)
+}
+
+
+def last_change(files: Iterable[Path]) -> int:
+    return max(file.stat().st_mtime_ns for file in files)
 
 
 def copy_database(source: str, target: str) -> None:

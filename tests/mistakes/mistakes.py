@@ -61,7 +61,11 @@ class WrongFile(Mistake):
 
         # If the node has rebuilt a file that it keeps changing, putting the original back would be a second mistake.
         keeps_changing = content(original) != content(victim_in(cloud, cloud.own.older) / self.path)
-        if keeps_changing and content(target) != self._made and not has_failures:
+        # Without a restart between them, the two snapshots do not show the files that each start changes.
+        keeps_changing |= not cloud.has_restarted
+        # What a crash leaves behind, such as SQLite's log, is outdated after the next start.
+        is_replaced = content(target) != self._made or cloud.has_crashed
+        if keeps_changing and is_replaced and not has_failures:
             return
 
         # SQLite would apply these to the restored file.
@@ -145,8 +149,11 @@ SERIAL = re.compile(r"\b[0-9a-f]{8}[0-9a-f-]*\b|\d{3,}|^\d+$")
 def discover(cloud: Cloud) -> Iterator[WrongFile]:
     """Each change that makes a difference, for one file of each kind in the data directory and on the first disk."""
     machine = victim_in(cloud, cloud.own.current)
-    for path in one_of_each_kind(machine):
+    for path in one_of_each_kind(machine, cloud.tops):
         original = machine / path
+        # A crash matters only to the files that the node was changing.
+        if cloud.has_crashed and content(original) == content(victim_in(cloud, cloud.own.older) / path):
+            continue
         for change in CHANGES:
             if change == "damaged":
                 applies = original.is_file() and bool(content(original))
@@ -165,7 +172,7 @@ def kind(path: Path) -> str:
     return "/".join([top, *(SERIAL.sub("N", part) for part in rest)])
 
 
-def one_of_each_kind(machine: Path, tops: tuple[str, ...] = ("data", "d1")) -> list[Path]:
+def one_of_each_kind(machine: Path, tops: tuple[str, ...]) -> list[Path]:
     """The largest of each kind, relative to `machine`."""
     found = [path for top in tops for path in [machine / top, *(machine / top).rglob("*")]]
     found = sorted((path for path in found if path.is_file() or path.is_dir()), key=lambda it: (it.stat().st_size, it))

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from mistakes import WrongFile
+from mistakes import WrongFile, victim_in
 from test_settings import STANDALONE
 from trial import check
 
@@ -16,3 +16,12 @@ def test_a_flipped_bit_in_a_members_placement_key(cloud):
 @pytest.mark.parametrize("cloud", ["standalone"], indirect=True)
 def test_an_edited_erasure_code(cloud):
     check(cloud, STANDALONE["more-data-fragments"])
+
+
+@pytest.mark.parametrize("cloud", ["one-disk-crashed"], indirect=True)
+def test_an_older_open_segment_after_a_crash(cloud):
+    machine = victim_in(cloud, cloud.own.current)
+    newest = max(machine.glob("d1/volumes/*.vol")).relative_to(machine)
+
+    trial = check(cloud, WrongFile(newest, "older"))
+    assert any("lacks acknowledged writes" in message for message in trial.messages)

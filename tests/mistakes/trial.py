@@ -6,6 +6,7 @@ import re
 import time
 from collections import defaultdict
 from dataclasses import dataclass
+from pathlib import Path
 
 from clients import Clients
 from clouds import Cloud
@@ -188,6 +189,8 @@ class Trial:
     def _check_recovery(self) -> None:
         cloud = self.cloud
         cloud.start(cloud.nodes, cloud.clock.shifted())
+        if not cloud.has_replicas:
+            self._follow_advice(cloud.victim)
         for node in cloud.nodes:
             if not node.is_running:
                 self.violations["no start after the undo"] = last_words(node)
@@ -195,6 +198,23 @@ class Trial:
         for node in self._readers():
             if failures := self._read(node, LONG_TIMEOUT).failures:
                 self.violations.setdefault("lost after the undo", f"through {node.name}: {summary(failures)}")
+
+    def _follow_advice(self, node: Node) -> None:
+        """Does what the node's messages ask for. Without replicas, only the operator knows that a file is current."""
+        shifted = self.cloud.clock.shifted()
+        advice = " ".join(self._status(node).messages) if node.is_running else last_words(node)
+        files = [Path(file) for file in re.findall(r"delete (\S+/devices-\w+\.json) and restart", advice)]
+        for disk in re.findall(r"deleting (\S+)/lost-records\. .*? delete checkpoint\.json", advice):
+            files += [Path(disk, "lost-records"), Path(disk, "checkpoint.json")]
+        if files:
+            self.cloud.stop([node])
+            for file in files:
+                file.unlink()
+            self.cloud.start([node], shifted)
+            advice = " ".join(self._status(node).messages)
+
+        for disk in set(re.findall(r"`kodiak device accept (\w+)`", advice)):
+            node.cli("device", "accept", disk, **shifted)
 
 
 def check(cloud: Cloud, mistake: Mistake) -> Trial:
