@@ -11,7 +11,7 @@ mod prompt;
 mod reference;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use kodiak_node::{bootstrap, output, process};
+use kodiak_node::{output, process};
 use std::sync::LazyLock;
 
 /// The version and the commit that it was built from.
@@ -161,7 +161,7 @@ fn main() -> std::process::ExitCode {
             commands::host::mark_rejected_join();
         }
         let is_server = std::env::args_os().nth(1).is_some_and(|word| word == "server");
-        if is_server && error.use_stderr() && bootstrap::is_in_image() {
+        if is_server && error.use_stderr() && process::is_in_image() {
             output::complain(format_args!(
                 "`server` is MinIO's command. Remove the command: this image starts without one.\n"
             ));

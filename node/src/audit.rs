@@ -2,11 +2,11 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
-use kodiak_cluster::Operation;
+use kodiak_cluster::{Membership, Operation};
 pub use kodiak_dashboard::audit_sentence as sentence;
 use kodiak_listener::audit::{self, Entry, Pending};
 use kodiak_proxy::audit::Trail;
@@ -18,11 +18,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::config::data;
 use crate::config::settings::{AuditSettings, Settings};
-use crate::local::{self, Request};
-use crate::metrics::Sources;
-use crate::object_plane::devices::DeviceChange;
-use crate::object_plane::placement::key_bytes;
+use crate::local::{self, DeviceChange, Request};
 use crate::output::complain;
+use crate::placement::key_bytes;
 
 /// How long a stop waits for the last bucket logs.
 const LAST_DELIVERY: Duration = Duration::from_secs(5);
@@ -59,7 +57,12 @@ pub struct Auditing {
 
 impl Auditing {
     /// Call it before any listener accepts requests.
-    pub fn start(settings: &Settings, store: &Arc<Store>, sources: &Arc<Sources>) -> Result<Auditing> {
+    pub fn start(
+        settings: &Settings,
+        store: &Arc<Store>,
+        is_serving: Arc<AtomicBool>,
+        membership: Option<&Membership>,
+    ) -> Result<Auditing> {
         let AuditSettings { enabled, retention, bucket_log_interval } = settings.audit;
         audit::browser::set_secret(&key_bytes(settings)?);
         let (node, spool) = (settings.cluster.node.clone(), settings.state_file("audit"));
@@ -69,16 +72,15 @@ impl Auditing {
         }
         let trail = enabled.then(|| Trail::start(store.clone(), node, spool, Duration::from_secs(retention)));
         if let Some(trail) = trail.clone() {
-            let sources = sources.clone();
             tokio::spawn(async move {
                 // A cluster that is still forming does not have its final storage policies.
-                while !sources.is_serving.load(Ordering::Relaxed) {
+                while !is_serving.load(Ordering::Relaxed) {
                     sleep(Duration::from_millis(200)).await;
                 }
                 trail.run().await;
             });
         }
-        if let Some(membership) = &sources.membership {
+        if let Some(membership) = membership {
             membership.on_operation(record_operation);
         }
         let ((stop, stopped), interval) = (oneshot::channel(), Duration::from_secs(bucket_log_interval));

@@ -4,6 +4,29 @@
 //! this library and print the result.
 //!
 //! The library is named `kodiak` because the name starts every log target, which operators select in `KODIAK_LOG`.
+//!
+//! # Layers
+//!
+//! A module imports only from its own layer and from those before it in this list, and no modules form a cycle.
+//! `tests/tests/e2e/node_layers.rs` has the exact order, and checks it.
+//!
+//! 1. **Base.** Output, the configuration and the setup of the process. Modules: `output`, `text`, `progress`,
+//!    `systemd`, `memory`, `recorder`, `config`, `process`.
+//! 2. **Messages.** What nodes and commands send each other, and the clients that send it. Nothing here responds.
+//!    Modules: `finding`, `report`, `query`, `operator`, `local`, `https`, `s3_client`, `transfers`, `moves`.
+//! 3. **Storage layout.** Rings, disks and device classes, and the files that describe them. Modules: `dispersion`,
+//!    `placement`, `disks`, `classes`, `mirror`, `layout`.
+//! 4. **Components.** Protocols and background tasks that each have one job. Modules: `clock`, `witness`, `root_key`,
+//!    `change_log`, `lifecycle`, `cleanup`, `audit`, `traffic`, `diagnosis`.
+//! 5. **Planes.** The wiring of the object store, and above it that of the database and the services. Modules:
+//!    `object_plane`, `observe`, `recovery`, `control_plane`.
+//! 6. **Operations.** Work that needs both planes. Modules: `first_start`, `bootstrap`, `checkpoint`, `reload`,
+//!    `health`, `review`.
+//! 7. **Server.** The state of the running node, the listeners that respond from it, and the order of start and stop.
+//!    Modules: `running_node`, `rejoin`, `metrics`, `local_server`, `admin`, `proxy`, `listeners`, `supervisor`,
+//!    `serve`.
+//!
+//! Only the last layer knows `RunningNode`. A lower module takes the parts that it uses as arguments.
 
 #![allow(
     missing_docs,
@@ -16,6 +39,7 @@
 mod admin;
 pub mod audit;
 pub mod bootstrap;
+mod change_log;
 pub mod checkpoint;
 pub mod classes;
 pub mod cleanup;
@@ -23,6 +47,9 @@ mod clock;
 pub mod config;
 pub mod control_plane;
 pub mod diagnosis;
+pub mod disks;
+pub mod dispersion;
+pub mod finding;
 pub mod first_start;
 pub mod health;
 pub mod https;
@@ -30,22 +57,36 @@ pub mod layout;
 mod lifecycle;
 mod listeners;
 pub mod local;
+mod local_server;
 mod memory;
 mod metrics;
+pub mod mirror;
 pub mod moves;
 pub mod object_plane;
 mod observe;
 pub mod operator;
 pub mod output;
+pub mod placement;
 pub mod process;
 pub mod progress;
+mod proxy;
 pub mod query;
+mod recorder;
 pub mod recovery;
+mod rejoin;
+pub mod reload;
 pub mod report;
+pub mod review;
+pub mod root_key;
+mod running_node;
 pub mod s3_client;
 pub mod serve;
+mod supervisor;
 pub mod systemd;
+pub mod text;
+mod traffic;
 pub mod transfers;
+pub mod witness;
 
 // Declared here so that the allocator's entry points are optimised. The binary's own crate is not.
 #[global_allocator]

@@ -13,7 +13,7 @@ use crate::config::settings::Settings;
 use crate::control_plane::descriptor::SERVICES;
 use crate::control_plane::listeners::{IDENTITY, Listeners};
 use crate::https;
-use crate::object_plane::proxy;
+use crate::proxy;
 
 /// A role that is off has no listener.
 pub struct ClientListeners {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::output::with_causes;
 use crate::progress::Progress;
 use crate::s3_client::Target;
-use crate::transfers::printable;
+use crate::text::printable;
 
 /// How long the server may be away, as for a restart.
 const MAX_OUTAGE: Duration = Duration::from_secs(600);

@@ -221,8 +221,8 @@ impl Operator {
         self.runtime.block_on(query.send(&self.peers, member)).ok().flatten()
     }
 
-    /// Each member's facts, in the order of the map. A member of release 0.3.0 has none.
-    pub fn facts(&self) -> Vec<Result<Option<crate::health::Facts>>> {
+    /// Each member's response to [`Query::Facts`], in the order of the map. A member of release 0.3.0 has none.
+    pub fn facts<T: serde::de::DeserializeOwned>(&self) -> Vec<Result<Option<T>>> {
         let asked = self.map.members.iter().map(|member| Query::Facts.send(&self.peers, member));
         self.runtime.block_on(futures_util::future::join_all(asked))
     }

@@ -72,3 +72,8 @@ pub fn raise_file_limit() {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
 }
+
+/// Whether this process runs in Kodiak's container image.
+pub fn is_in_image() -> bool {
+    std::env::var_os("KODIAK_CONTAINER").is_some_and(|value| value == "1")
+}

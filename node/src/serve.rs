@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -39,24 +39,27 @@ use crate::config::data::{require_distinct_devices, take_guest_shutdown_request}
 use crate::config::endpoints::Endpoints;
 use crate::config::settings::Settings;
 use crate::control_plane::listeners::Listeners;
-use crate::control_plane::services::Environment;
 use crate::control_plane::state::State;
-use crate::control_plane::supervisor::Supervisor;
 use crate::health::Monitor;
-use crate::lifecycle::{Lifecycle, rejoin};
+use crate::health::may_stop::StopCheck;
+use crate::lifecycle::Lifecycle;
 use crate::listeners::ClientListeners;
-use crate::metrics::{self, Sources};
+use crate::metrics;
+use crate::mirror::Mirror;
 use crate::object_plane::devices::{Current, Devices, Inventory};
 use crate::object_plane::losses::LossWatch;
 use crate::object_plane::member::{Enlisted, Serving};
 use crate::object_plane::open::{ObjectPlane, with_object_plane};
-use crate::object_plane::proxy::{Proxy, transfer_front};
 use crate::object_plane::readiness::Probe;
-use crate::object_plane::reload::{self, Reloader};
-use crate::object_plane::root_key::{RootKey, exchange};
 use crate::object_plane::{bucket_names, jobs, remote_stores, webhooks};
-use crate::recovery::mirror::Mirror;
-use crate::{https, local, memory, observe, process};
+use crate::proxy::{Proxy, transfer_front};
+use crate::rejoin;
+use crate::reload::{self, Reloader};
+use crate::root_key::{RootKey, exchange};
+use crate::running_node::RunningNode;
+use crate::supervisor::Supervisor;
+use crate::supervisor::services::Environment;
+use crate::{https, local_server, memory, observe, process, recorder};
 
 /// Not a generic parameter, which would compile the whole server again in the calling crate.
 type Publish<'a> = &'a mut dyn FnMut(&Endpoints) -> Result<()>;
@@ -80,7 +83,7 @@ pub fn serve(
         &mut settings.proxy.server.max_connections,
         ServerSettings::default().max_connections,
     );
-    let (recorder, transport) = (metrics::install()?, https::start(&settings)?);
+    let (recorder, transport) = (recorder::install()?, https::start(&settings)?);
     let process = Process { settings: &settings, folder, log, recorder, transport };
     with_object_plane(&settings, async |plane| Box::pin(process.run(plane, bootstrap, publish)).await)
 }
@@ -104,56 +107,65 @@ impl Process<'_> {
         let mut endpoints = listeners.endpoints(settings, folder)?;
         endpoints.cluster = member.as_ref().map(|member| member.address);
         let state = watch::Sender::new(if settings.uses_database() { State::Starting } else { State::Off });
-        let sources = Arc::new(Sources {
+        let membership = member.as_ref().map(Enlisted::membership);
+        let checkpoints = Arc::new(OnceLock::new());
+        let targets = reload::Targets {
+            store: store.clone(),
+            membership: membership.clone(),
+            checkpoints: checkpoints.clone(),
+        };
+        let running = Arc::new(RunningNode {
             observer: observe::observer(settings, &store, &node, member.as_ref(), &recorder),
             recorder,
             probe: Probe::new(settings, store.clone(), node.clone()),
             losses: LossWatch::new(settings, store.clone(), node.clone()),
             inventory: Inventory::of(settings).into(),
             peers: member.as_ref().map(|member| member.peers.clone()),
-            membership: member.as_ref().map(Enlisted::membership),
+            membership,
             witness,
             time,
             node,
             jobs,
             roles: settings.roles.clone(),
             control_plane: state.subscribe(),
-            is_serving: AtomicBool::new(false),
-            lifecycle: Lifecycle::new(settings, folder, store.clone()),
+            is_serving: Arc::default(),
+            lifecycle: Arc::new(Lifecycle::new(store.clone())),
+            stop_check: StopCheck::new(settings, folder),
             health: Monitor::new(settings, folder, transport.tls.clone()),
-            checkpoints: Default::default(),
+            checkpoints,
             traffic: Arc::default(),
-            reloader: Reloader::new(settings, log.clone())?,
+            reloader: Arc::new(Reloader::new(settings, log.clone(), targets)?),
             root_key: RootKey::open(settings)?,
         });
-        sources.serve_queries();
-        let auditing = Auditing::start(settings, &store, &sources)?;
+        running.serve_queries();
+        let auditing =
+            Auditing::start(settings, &store, running.is_serving.clone(), running.membership.as_deref())?;
         let environment = Environment {
             settings,
             folder,
             store: store.clone(),
             log,
-            sources: sources.clone(),
+            running: running.clone(),
             https_client: https::service_client(settings, &transport)?,
             keystone: settings.proxy.keystone.clone().map(Keystone::new).transpose()?.map(Arc::new),
             transport,
         };
         let supervisor = Supervisor::new(environment, state, endpoints);
-        let new_proxy = |bound| Proxy::new(settings, bound, &store, supervisor.verifier(), sources.clone());
+        let new_proxy = |bound| Proxy::new(settings, bound, &store, supervisor.verifier(), running.clone());
         let proxy = listeners.proxy.map(new_proxy).transpose()?;
         let proxy = supervisor.add_dashboard(proxy, &listeners.control_plane)?;
         let outbound = Outbound::new(settings, transfer_front(proxy.as_ref(), settings, &store))?;
         let applier = bootstrap.applier(settings, proxy.is_some().then(|| outbound.front.clone()))?;
 
         let (stop, stopped) = watch::channel(false);
-        tokio::spawn(sources.traffic.clone().record(sources.recorder.clone(), stopped.clone()));
-        let serving = member.map(|member| member.serve(store.clone(), &sources.witness, stopped));
+        tokio::spawn(running.traffic.clone().record(running.recorder.clone(), stopped.clone()));
+        let serving = member.map(|member| member.serve(store.clone(), &running.witness, stopped));
         let member = OptionFuture::from(serving).await.transpose()?;
         let server = Server {
             settings,
             folder,
             store,
-            sources,
+            running,
             supervisor,
             member,
             stop,
@@ -233,7 +245,7 @@ struct Server<'a> {
     settings: &'a Settings,
     folder: Option<&'a Path>,
     store: Arc<Store>,
-    sources: Arc<Sources>,
+    running: Arc<RunningNode>,
     supervisor: Supervisor<'a>,
     member: Option<Serving>,
     stop: watch::Sender<bool>,
@@ -258,9 +270,9 @@ impl Server<'_> {
         bucket_names::start(&self.store, s3.bucket_names, self.member.is_some()).await?;
         self.store.run_notifications(outbound.webhooks, &s3.region, &stopped);
         outbound.front.run_transfers(outbound.remotes, &stopped);
-        self.sources.reloader.front.get_or_init(|| Arc::downgrade(&outbound.front));
+        self.running.reloader.front.get_or_init(|| Arc::downgrade(&outbound.front));
         if let Some(listener) = metrics {
-            tokio::spawn(metrics::serve(listener, self.sources.clone()));
+            tokio::spawn(metrics::serve(listener, self.running.clone()));
         }
         Ok(is_first_start)
     }
@@ -294,9 +306,25 @@ impl Server<'_> {
         if let Some(member) = &self.member {
             member.register().await;
         }
-        crate::cleanup::blocks::connect(&self.store, &self.sources);
-        let Sources { node, jobs, .. } = &*self.sources;
+        let RunningNode { node, jobs, .. } = &*self.running;
+        let name = self.settings.cluster.node.clone();
+        crate::cleanup::blocks::connect(&self.store, name, node.clone(), self.running.cluster());
         jobs::start(self.settings, &self.store, node, jobs, &self.stop.subscribe());
+    }
+
+    fn devices(&self) -> Result<Devices<'_>> {
+        Ok(Devices {
+            node: &self.running.node,
+            inventory: &self.running.inventory,
+            roles: &self.running.roles,
+            witness: &self.running.witness,
+            membership: self.running.membership.as_ref(),
+            store: &self.store,
+            member: self.member.as_ref(),
+            gate: &self.gate,
+            mirror: &self.mirror,
+            current: Current::new(self.settings)?.into(),
+        })
     }
 
     /// Completes the start, serves until a signal arrives or the cluster refuses this process, and drains the proxy.
@@ -310,20 +338,18 @@ impl Server<'_> {
         let signals = StopSignals::listen()?;
         let hangups = signal(SignalKind::hangup())?;
         if !is_first_start {
-            rejoin::start(&self.sources, &self.settings.cluster);
+            rejoin::start(&self.running, &self.settings.cluster);
         }
         let (mut serving, registered) = (None, Notify::new());
-        let (sources, member, current) =
-            (&*self.sources, self.member.as_ref(), Current::new(self.settings)?.into());
-        let devices =
-            Devices { sources, store: &self.store, member, gate: &self.gate, mirror: &self.mirror, current };
+        let running = &*self.running;
+        let devices = self.devices()?;
         let work = async {
             self.supervisor.first_attempt().await?;
             if is_first_start {
                 self.register().await;
                 registered.notify_one();
             }
-            Box::pin(exchange::start(sources)).await;
+            Box::pin(exchange::start(running.root_key_exchange())).await;
             let obstacle = Box::pin(self.obstacle(bootstrap)).await?;
             crate::first_start::confirm(self.settings)?;
             self.settings.layers.save_environment();
@@ -333,16 +359,16 @@ impl Server<'_> {
             serving = proxy.map(|proxy| {
                 tokio::spawn(serve_once_formed(proxy, self.formed.clone(), self.stop.subscribe()))
             });
-            self.sources.is_serving.store(obstacle.is_none(), Ordering::Relaxed);
-            let commands = local::server::bind(self.settings);
+            self.running.is_serving.store(obstacle.is_none(), Ordering::Relaxed);
+            let commands = local_server::bind(self.settings);
             tokio::select! {
                 failed = self.keep_publishing(publish) => failed,
                 Err(error) = Box::pin(self.become_ready(bootstrap, obstacle)) => Err(error),
-                never = Box::pin(local::server::serve(commands, &self.sources, &devices)) => Ok(never),
-                never = Box::pin(exchange::run(sources)) => Ok(never),
-                never = Box::pin(reload::run(&self.sources, hangups, || devices.settings())) => Ok(never),
+                never = Box::pin(local_server::serve(commands, &self.running, &devices)) => Ok(never),
+                never = Box::pin(exchange::run(running.root_key_exchange())) => Ok(never),
+                never = Box::pin(reload::run(&running.reloader, hangups, || devices.settings())) => Ok(never),
                 never = Box::pin(devices.supervise()) => Ok(never),
-                never = Box::pin(sources.losses.run()) => Ok(never),
+                never = Box::pin(running.losses.run()) => Ok(never),
             }
         };
         let keep_up = async {
@@ -368,10 +394,10 @@ impl Server<'_> {
     /// Waits for a signal, and then for load balancers to notice that the node is unready. A second signal ends that.
     async fn until_time_to_stop(&self, mut signals: StopSignals) {
         signals.next().await;
-        self.sources.lifecycle.begin_shutdown();
+        self.running.lifecycle.begin_shutdown();
 
-        let delay = self.sources.lifecycle.shutdown_delay(&self.settings.cluster);
-        if !delay.is_zero() && self.sources.is_serving.load(Ordering::Relaxed) {
+        let delay = self.running.lifecycle.shutdown_delay(&self.settings.cluster);
+        if !delay.is_zero() && self.running.is_serving.load(Ordering::Relaxed) {
             tracing::info!(?delay, "reporting unready before the shutdown");
             let _ = tokio::time::timeout(delay, signals.next()).await;
         }
@@ -379,14 +405,14 @@ impl Server<'_> {
 
     /// Shuts the guests down if that was requested, and drains the proxy.
     async fn shut_down(&self, serving: Option<JoinHandle<()>>) -> Result<()> {
-        self.sources.lifecycle.begin_shutdown();
+        self.running.lifecycle.begin_shutdown();
         // Both requests must be cleared.
         let in_data_folder = self.folder.is_some_and(take_guest_shutdown_request);
         if take_guest_shutdown_request(&self.settings.host.folder) || in_data_folder {
             self.supervisor.shut_down_guests().await;
         }
         tracing::info!("stopping");
-        self.sources.is_serving.store(false, Ordering::Relaxed);
+        self.running.is_serving.store(false, Ordering::Relaxed);
         self.stop.send_replace(true);
         if let Some(serving) = serving {
             serving.await.context("the proxy server task failed")?;
@@ -404,8 +430,8 @@ impl Server<'_> {
 
     /// Tries the last steps of the start, and returns why the node is not ready yet.
     async fn obstacle(&self, bootstrap: &Bootstrap) -> Result<Option<String>> {
-        if let Some((folder, membership)) = self.folder.zip(self.sources.membership.as_ref())
-            && !formation::finish(folder, &membership.map(), &self.store, &self.sources.probe).await?
+        if let Some((folder, membership)) = self.folder.zip(self.running.membership.as_ref())
+            && !formation::finish(folder, &membership.map(), &self.store, &self.running.probe).await?
         {
             return Ok(Some("the cluster is still forming".into()));
         }
@@ -427,7 +453,7 @@ impl Server<'_> {
             tokio::time::sleep(Duration::from_millis(500)).await;
             obstacle = self.obstacle(bootstrap).await?;
         }
-        self.sources.is_serving.store(true, Ordering::Relaxed);
+        self.running.is_serving.store(true, Ordering::Relaxed);
         self.applier.finish().await;
         Ok(())
     }
@@ -435,8 +461,8 @@ impl Server<'_> {
     /// Only the first failure to publish is an error: a full disk must not stop a node that serves.
     async fn keep_publishing(&self, publish: Publish<'_>) -> Result<Infallible> {
         let mut changes = self.supervisor.changes();
-        let mut key_changes = self.sources.root_key.changes();
-        let current = || self.sources.root_key.publish(self.supervisor.endpoints());
+        let mut key_changes = self.running.root_key.changes();
+        let current = || self.running.root_key.publish(self.supervisor.endpoints());
         let endpoints = current();
         publish(&endpoints)?;
         crate::systemd::notify_ready();

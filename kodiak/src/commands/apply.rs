@@ -7,10 +7,9 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use hyper::Method;
 use kodiak_node::bootstrap::apply::load;
-use kodiak_node::layout::count;
 use kodiak_node::output::{complain, say};
 use kodiak_node::s3_client::Target;
-use kodiak_node::transfers::printable;
+use kodiak_node::text::{count, printable};
 use kodiak_proxy::s3::{APPLY_ROUTE, ApplyReport};
 use serde::Deserialize;
 

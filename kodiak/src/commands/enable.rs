@@ -7,12 +7,11 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
 use kodiak_node::config::data;
+use kodiak_node::config::ports::{member_address, port_or_free};
 use kodiak_node::config::settings::Settings;
+use kodiak_node::config::shared_volumes::missing_shared_backend;
 use kodiak_node::control_plane::dashboard;
-use kodiak_node::control_plane::descriptor::{
-    Descriptor, NewService, SERVICES, member_address, port_or_free,
-};
-use kodiak_node::control_plane::volume::missing_shared_backend;
+use kodiak_node::control_plane::descriptor::{Descriptor, NewService, SERVICES};
 use kodiak_node::output::say;
 use toml_edit::{DocumentMut, Item, Table, value};
 

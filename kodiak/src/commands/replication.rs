@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 use kodiak_node::output::{complain, say};
-use kodiak_node::transfers::{Client, Kind, Report, printable};
+use kodiak_node::text::printable;
+use kodiak_node::transfers::{Client, Kind, Report};
 use serde::de::IgnoredAny;
 use serde_json::json;
 

@@ -5,9 +5,9 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use clap::Args;
 use kodiak_cluster::Change;
-use kodiak_node::classes::review::Review;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::local::{self, Request};
+use kodiak_node::review::Review;
 
 const REFUSED: &str = "cannot move the data (--no-space-check skips this check)";
 

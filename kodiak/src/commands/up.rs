@@ -15,16 +15,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use kodiak_node::bootstrap::Bootstrap;
 use kodiak_node::bootstrap::apply::CANNOT_APPLY;
-use kodiak_node::bootstrap::{Bootstrap, is_in_image};
 use kodiak_node::config::endpoints::Endpoints;
 use kodiak_node::config::running::{self, Registration};
 use kodiak_node::config::settings::{Settings, units};
 use kodiak_node::config::{data, host_folder, public_name};
 use kodiak_node::control_plane::descriptor::SERVICES;
+use kodiak_node::disks;
 use kodiak_node::first_start::{self, FirstStart, Shape};
 use kodiak_node::layout::initial::StorageOptions;
 use kodiak_node::output::{complain, say, tell};
+use kodiak_node::process::is_in_image;
+use kodiak_node::text::count;
 use kodiak_node::{layout, serve};
 
 use crate::commands::addresses::Addresses;
@@ -221,11 +224,11 @@ fn create_and_serve(
 ) -> Result<()> {
     if let Some(notes) = first_start::create(&folder, shape)? {
         let settings = Settings::load(&folder.join(data::CONFIG))?;
-        let devices = layout::count(settings.storage.devices.len(), "device");
+        let devices = count(settings.storage.devices.len(), "device");
         tell!("Created a store in {} with {devices}. {notes}", folder.display());
         tell!("{}", layout::of_new_store(&settings)?);
         if shape.storage.protection().1 > 1 {
-            layout::disks::warn_if_shared(&data::slots(&settings));
+            disks::warn_if_shared(&data::slots(&settings));
         }
         if is_in_image() {
             // The container's own address is rarely reachable from a browser.

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::Subcommand;
 use kodiak_node::operator;
-use kodiak_node::transfers::printable;
+use kodiak_node::text::printable;
 use serde_json::json;
 
 use super::server::{Options, survival};

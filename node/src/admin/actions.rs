@@ -100,7 +100,7 @@ pub async fn retry_job(State(admin): State<Arc<Admin>>, Path(Job { id }): Path<J
 }
 
 pub async fn create_checkpoint(State(admin): State<Arc<Admin>>) -> Result<(StatusCode, Json<Checkpoint>)> {
-    let Some(checkpoints) = admin.sources.checkpoints.get().cloned() else {
+    let Some(checkpoints) = admin.running.checkpoints.get().cloned() else {
         return Err(Error::Conflict(
             "This node writes no checkpoints. Add [checkpoint] to kodiak.toml.".into(),
         ));

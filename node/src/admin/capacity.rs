@@ -14,9 +14,10 @@ use parking_lot::Mutex;
 use time::OffsetDateTime;
 use tokio::sync::watch;
 
+use super::views;
 use crate::config::data;
 use crate::config::settings::Settings;
-use crate::metrics::Sources;
+use crate::running_node::RunningNode;
 
 const FILE: &str = "capacity.json";
 const HOUR: i64 = 3600;
@@ -47,26 +48,26 @@ impl Capacity {
     }
 
     /// Takes a sample every hour.
-    pub async fn record(self: Arc<Self>, sources: Arc<Sources>, mut stopped: watch::Receiver<bool>) {
+    pub async fn record(self: Arc<Self>, running: Arc<RunningNode>, mut stopped: watch::Receiver<bool>) {
         let mut pause = FIRST_PAUSE;
         while tokio::time::timeout(pause, stopped.wait_for(|stop| *stop)).await.is_err() {
             pause = INTERVAL;
             let capacity = self.clone();
-            let sources = sources.clone();
+            let running = running.clone();
             // Not awaited, so that a slow assessment does not delay the stop of the services.
             tokio::task::spawn_blocking(move || {
-                if let Err(error) = capacity.sample(&sources) {
+                if let Err(error) = capacity.sample(&running) {
                     tracing::warn!("failed to record the used space: {error:#}");
                 }
             });
         }
     }
 
-    fn sample(&self, sources: &Sources) -> Result<()> {
-        let summary = sources.health.assess()?;
+    fn sample(&self, running: &RunningNode) -> Result<()> {
+        let summary = running.health.assess()?;
         let json = {
             let mut samples = self.samples.lock();
-            add(&mut samples, &summary.pools, now());
+            add(&mut samples, &views::pools(&summary), now());
             serde_json::to_vec(&*samples)?
         };
         data::write_secret(&self.file, &json)

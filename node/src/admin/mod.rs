@@ -4,7 +4,7 @@ mod actions;
 mod capacity;
 mod nodes;
 pub mod signed;
-pub mod traffic;
+mod views;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,10 +23,8 @@ use self::capacity::Capacity;
 use crate::config::settings::Settings;
 use crate::control_plane::wiring::Wiring;
 use crate::health::Summary;
-use crate::metrics::Sources;
+use crate::running_node::RunningNode;
 
-/// What the API's paths begin with.
-pub const PREFIX: &str = "/admin/v1";
 /// The audit trail names a change by its rule, so the rules have the names of the commands' entries.
 const POLICY: &str = r#"
 cloud_admin = "role:admin and (system_scope:all or is_admin_project:True)"
@@ -40,15 +38,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Admin {
     settings: Settings,
-    sources: Arc<Sources>,
+    running: Arc<RunningNode>,
     control_plane: Option<Arc<ControlPlane>>,
     capacity: Arc<Capacity>,
 }
 
 /// Starts sampling the used space, and returns the API's router.
-pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
+pub fn start(running: &Arc<RunningNode>, wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
     let capacity = Capacity::open(wiring.settings);
-    wiring.tasks.spawn(capacity.clone().record(wiring.sources.clone(), wiring.stopped.clone()));
+    wiring.tasks.spawn(capacity.clone().record(running.clone(), wiring.stopped.clone()));
     let control_plane = ControlPlane::new(
         wiring.control.database.clone(),
         wiring.control.queue.clone(),
@@ -56,7 +54,7 @@ pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
     );
     let admin = Admin {
         settings: wiring.settings.clone(),
-        sources: wiring.sources.clone(),
+        running: running.clone(),
         control_plane: Some(control_plane),
         capacity,
     };
@@ -79,23 +77,23 @@ pub fn start(wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
     ))
 }
 
-async fn summary(sources: Arc<Sources>) -> Result<Arc<Summary>> {
-    let assessed = tokio::task::spawn_blocking(move || sources.health.assess()).await;
+async fn summary(running: Arc<RunningNode>) -> Result<Arc<Summary>> {
+    let assessed = tokio::task::spawn_blocking(move || running.health.assess()).await;
     assessed.map_err(Error::internal)?.map_err(|error| Error::internal(format!("{error:#}")))
 }
 
 async fn assess(State(admin): State<Arc<Admin>>) -> Result<Json<Assessment>> {
-    let summary = summary(admin.sources.clone()).await?;
+    let summary = summary(admin.running.clone()).await?;
     Ok(Json(Assessment::from(&*summary)))
 }
 
 async fn pools(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<Pool>>> {
-    let summary = summary(admin.sources.clone()).await?;
-    Ok(Json(admin.capacity.describe(&summary.pools)))
+    let summary = summary(admin.running.clone()).await?;
+    Ok(Json(admin.capacity.describe(&views::pools(&summary))))
 }
 
 async fn keys(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<ConfiguredKey>>> {
-    let root = admin.sources.root_key.current();
+    let root = admin.running.root_key.current();
     let keys = admin.settings.users.iter().map(|user| {
         let user = root
             .as_ref()
@@ -111,7 +109,7 @@ async fn keys(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<ConfiguredKey>
 
 async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>> {
     let inspected = admin.clone();
-    let store = tokio::task::spawn_blocking(move || nodes::inspect(&inspected.settings, &inspected.sources));
+    let store = tokio::task::spawn_blocking(move || nodes::inspect(&inspected.settings, &inspected.running));
     let store =
         store.await.map_err(Error::internal)?.map_err(|error| Error::internal(format!("{error:#}")))?;
     let failed = match &admin.control_plane {
@@ -125,10 +123,10 @@ async fn status(State(admin): State<Arc<Admin>>) -> Result<Json<Status>> {
         created_at: job.made.to_string(),
     });
     Ok(Json(Status {
-        unavailable_partitions: admin.sources.probe.check().await.unavailable_partitions as u64,
+        unavailable_partitions: admin.running.probe.check().await.unavailable_partitions as u64,
         nodes: store.nodes,
         rings: store.rings,
         failed_jobs: failed.collect(),
-        traffic: admin.sources.traffic.samples(),
+        traffic: admin.running.traffic.samples(),
     }))
 }

@@ -6,23 +6,23 @@ use kodiak_ring::RingBuilder;
 use kodiak_storage_api::jobs::JobStatus;
 
 use crate::config::settings::Settings;
-use crate::metrics::Sources;
 use crate::operator::Operator;
+use crate::running_node::RunningNode;
 
 pub struct Layout {
     pub nodes: Vec<Node>,
     pub rings: Vec<Ring>,
 }
 
-pub fn inspect(settings: &Settings, sources: &Sources) -> Result<Layout> {
+pub fn inspect(settings: &Settings, running: &RunningNode) -> Result<Layout> {
     match &settings.cluster.folder {
         Some(home) => cluster(&Operator::at(home, &settings.cluster, None)?),
-        None => standalone(settings, sources),
+        None => standalone(settings, running),
     }
 }
 
-fn standalone(settings: &Settings, sources: &Sources) -> Result<Layout> {
-    let devices = sources.node.status().into_iter().map(|device| Device {
+fn standalone(settings: &Settings, running: &RunningNode) -> Result<Layout> {
+    let devices = running.node.status().into_iter().map(|device| Device {
         name: device.name,
         failed: device.failed,
         size_bytes: device.total,
@@ -34,12 +34,12 @@ fn standalone(settings: &Settings, sources: &Sources) -> Result<Layout> {
         problem: None,
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         devices: devices.collect(),
-        jobs: sources.jobs.statuses().into_iter().map(job).collect(),
+        jobs: running.jobs.statuses().into_iter().map(job).collect(),
     };
     let listings =
         [("account", &settings.cluster.account_ring), ("container", &settings.cluster.container_ring)];
     let listings = listings.into_iter().filter_map(|(name, path)| Some((name.to_owned(), path.as_ref()?)));
-    let policies = sources.inventory.lock().object_rings.clone();
+    let policies = running.inventory.lock().object_rings.clone();
     let files = listings.chain(policies.iter().map(|(name, path)| (format!("object ({name})"), path)));
     let rings = files.map(|(name, path)| {
         let file = RingBuilder::load(path)?;

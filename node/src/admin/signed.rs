@@ -15,15 +15,15 @@ use kodiak_service::{Error, Result};
 pub use super::capacity::Capacity;
 use super::{Admin, REQUEST_TIMEOUT, assess, keys, pools, status};
 use crate::config::settings::Settings;
-use crate::metrics::Sources;
+use crate::running_node::RunningNode;
 
 pub fn router(
     settings: &Settings,
-    sources: Arc<Sources>,
+    running: Arc<RunningNode>,
     capacity: Arc<Capacity>,
     s3: Arc<S3Front>,
 ) -> Router {
-    let admin = Admin { settings: settings.clone(), sources, control_plane: None, capacity };
+    let admin = Admin { settings: settings.clone(), running, control_plane: None, capacity };
     let router = Router::new()
         .route("/admin/v1/status", get(status))
         .route("/admin/v1/health", get(assess))

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::{administrator, drift, formation, variables};
 use crate::config::settings::Settings;
-use crate::health::{Code, Finding};
+use crate::finding::{Code, Finding};
 use crate::object_plane::users;
 use crate::{audit, first_start};
 

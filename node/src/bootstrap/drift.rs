@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::apply::load;
-use crate::health::{Code, Finding};
+use crate::finding::{Code, Finding};
 
 /// A slower comparison continues in the background, and the next request gets its result.
 const WAIT: Duration = Duration::from_secs(1);

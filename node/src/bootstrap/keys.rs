@@ -6,11 +6,12 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::Secret;
 use toml_edit::value;
 
-use super::{administrator, formation, is_in_image, variables};
+use super::{administrator, formation, variables};
 use crate::config::data;
 use crate::config::settings::Settings;
-use crate::object_plane::root_key;
 use crate::output::complain;
+use crate::process::is_in_image;
+use crate::root_key;
 
 const MIN_SECRET: usize = 12;
 /// The names of an access key and its secret, in order of precedence. MinIO's count only in the image.

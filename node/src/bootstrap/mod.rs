@@ -15,6 +15,7 @@ use kodiak_proxy::store::{Store, StoreError};
 
 use crate::config::settings::Settings;
 use crate::output::complain;
+use crate::process::is_in_image;
 pub use apply::Applier;
 use keys::Keys;
 
@@ -28,11 +29,6 @@ pub struct Bootstrap {
     buckets: Vec<String>,
     /// The file of buckets, users and policies.
     pub file: Option<PathBuf>,
-}
-
-/// Whether this process runs in Kodiak's container image.
-pub fn is_in_image() -> bool {
-    std::env::var_os("KODIAK_CONTAINER").is_some_and(|value| value == "1")
 }
 
 impl Bootstrap {

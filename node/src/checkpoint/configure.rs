@@ -11,9 +11,10 @@ use kodiak_volume::BackendSettings;
 use super::remote::Remote;
 use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
 use crate::config::layers::{RECOVERED, with_recovered};
+use crate::config::ports::member_address;
 use crate::config::settings::{Settings, units};
-use crate::control_plane::descriptor::{SERVICES, member_address};
-use crate::control_plane::volume::SHARED_CAPACITY;
+use crate::config::shared_volumes::SHARED_CAPACITY;
+use crate::control_plane::descriptor::SERVICES;
 use crate::recovery::kit::Kit;
 
 /// The cloud that a kit is from.

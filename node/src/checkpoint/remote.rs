@@ -34,7 +34,7 @@ use tokio::task::spawn_blocking;
 use super::relocate::Uncovered;
 use super::snapshot::Scratch;
 use crate::config::settings::Settings;
-use crate::transfers::printable;
+use crate::text::printable;
 
 pub const FORMAT: u32 = 1;
 pub const VERSIONED: &str = "the checkpoint bucket is versioned, so expired checkpoints keep using space. \

@@ -24,12 +24,13 @@ use super::relocate::relocate;
 use super::remote::{Head, Series, fingerprint};
 use super::snapshot::{Scratch, Snapshot, at_once};
 use crate::config::data;
+use crate::config::data::OPENRC;
 use crate::config::settings::Settings;
 use crate::control_plane::{binding, control, identity, migration};
 use crate::object_plane::open;
 use crate::output::{complain, say};
 use crate::progress::Progress;
-use crate::transfers::printable;
+use crate::text::printable;
 use crate::{first_start, operator};
 
 /// Exists while a restore is incomplete, and keeps the node from starting.
@@ -178,7 +179,7 @@ impl Restore<'_> {
             self.fill(&settings, &store, (&snapshot, &index), (series, head)).await?;
             self.adapt(&settings, &snapshot, head).await?;
             if let Some(openrc) = &head.openrc {
-                data::write_secret(&self.folder.join(identity::OPENRC), openrc.as_bytes())?;
+                data::write_secret(&self.folder.join(OPENRC), openrc.as_bytes())?;
             }
             install(&snapshot.0.close().await?, &settings.database).await
         })?;
@@ -308,10 +309,8 @@ impl Restore<'_> {
             (self.settings.compute, self.settings.network, self.settings.host) =
                 (None, None, Default::default());
         }
-        let openrc = self.folder.join(identity::OPENRC);
-        if let Some(content) =
-            self.origin.kit.files.get(Path::new(identity::OPENRC)).filter(|_| !openrc.exists())
-        {
+        let openrc = self.folder.join(OPENRC);
+        if let Some(content) = self.origin.kit.files.get(Path::new(OPENRC)).filter(|_| !openrc.exists()) {
             data::write_secret(&openrc, content)?;
         }
         data::write_settings(self.folder, &self.settings)?;

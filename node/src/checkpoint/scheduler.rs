@@ -1,6 +1,6 @@
 //! Starts checkpoints, and tracks how they fare. Every node with the api role runs this, and a lease admits one at a time.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,103 +12,18 @@ use kodiak_service::clock::Timestamp;
 use kodiak_service::db::Database;
 use kodiak_service::objects::Objects;
 use kodiak_service::queue::Queue;
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::remote::{Head, Remote, Series, VERSIONED};
+use crate::config::data::OPENRC;
 use crate::config::settings::{CheckpointSettings, Settings};
 use crate::control_plane::control::Control;
-use crate::control_plane::identity::OPENRC;
 use crate::control_plane::objects::Inside;
-use crate::control_plane::services::Environment;
-use crate::layout::count;
 use crate::output::with_causes;
-use crate::transfers::{age, printable};
+use crate::report::CheckpointState;
 
 const POLL: Duration = Duration::from_secs(5);
-/// The longest pause after a failure.
-const RETRY: Duration = Duration::from_secs(300);
-/// A checkpoint is old after two intervals and this.
-const GRACE_SECONDS: u64 = 60;
-
-/// The outcome of the latest runs. The nodes share it through an object in their own store.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct CheckpointState {
-    /// By the writer's clock.
-    newest: Option<Timestamp>,
-    /// When the last run ended, by its clock.
-    attempted: Timestamp,
-    /// This and `ended` order the runs. They never go back, whatever the clocks do.
-    started: Timestamp,
-    pub ended: Timestamp,
-    error: Option<String>,
-    uncovered: usize,
-    missing_chunks: u64,
-    every_seconds: u64,
-    /// Only in the report of the node that is writing one, so that it ends with a crash.
-    pub running_seconds: Option<u64>,
-}
-
-/// `None` for a time in the future, which comes from a wrong clock.
-fn elapsed(time: Timestamp) -> Option<Duration> {
-    let now = Timestamp::now();
-    (time.since(now).as_secs() < GRACE_SECONDS).then(|| now.since(time))
-}
-
-impl CheckpointState {
-    fn age(&self) -> Option<u64> {
-        self.newest.and_then(elapsed).map(|age| age.as_secs())
-    }
-
-    fn is_due(&self) -> bool {
-        let every = Duration::from_secs(self.every_seconds);
-        let is_pausing =
-            self.error.is_some() && elapsed(self.attempted).is_some_and(|it| it < RETRY.min(every));
-        !is_pausing && self.age().is_none_or(|age| age >= self.every_seconds)
-    }
-
-    /// For `kodiak status`.
-    pub fn line(&self) -> String {
-        let newest = match (self.age().map(age), self.uncovered) {
-            (None, _) if self.newest.is_some() => "checkpoint of unknown age".into(),
-            (None, _) => "no checkpoint yet".into(),
-            (Some(age), 0) => format!("checkpoint {age} old"),
-            (Some(age), uncovered) => format!(
-                "checkpoint {age} old, without {}: see `kodiak checkpoint list`",
-                count(uncovered, "resource")
-            ),
-        };
-        match self.running_seconds {
-            Some(seconds) => format!("{newest}; one has been running for {}", age(seconds)),
-            None => newest,
-        }
-    }
-
-    pub fn advice(&self) -> Option<String> {
-        let limit = self.every_seconds.saturating_mul(2).saturating_add(GRACE_SECONDS);
-        Some(match (&self.error, self.age()) {
-            (Some(error), _) => format!(
-                "The last checkpoint failed: {}. Fix that, and run `kodiak checkpoint create`.",
-                printable(error.trim_end_matches('.'))
-            ),
-            (_, None) if self.newest.is_some() => {
-                "The newest checkpoint is dated in the future. Check the clocks.".into()
-            }
-            (_, None) => {
-                "The first checkpoint is not complete. `kodiak checkpoint create` waits for it.".into()
-            }
-            (_, Some(seconds)) if seconds > limit => {
-                format!("The newest checkpoint is {} old. Check the link to its remote.", age(seconds))
-            }
-            _ if self.missing_chunks > 0 => {
-                "The last checkpoint has found damaged data. See `kodiak checkpoint list`.".into()
-            }
-            _ => return None,
-        })
-    }
-}
 
 /// This node's part in writing checkpoints.
 pub struct Checkpoints {
@@ -132,17 +47,19 @@ pub struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// `None` without a section `[checkpoint]`.
-    pub fn new(environment: &Environment<'_>, control: &Control) -> Result<Option<Arc<Checkpoints>>> {
-        let all = environment.settings;
+    /// `None` without a section `[checkpoint]`. `all` has the settings of the start, and `reloaded` the present remotes.
+    pub fn new(
+        all: &Settings,
+        reloaded: &Settings,
+        folder: Option<&Path>,
+        control: &Control,
+    ) -> Result<Option<Arc<Checkpoints>>> {
         let Some(settings) = all.checkpoint.clone() else { return Ok(None) };
         Ok(Some(Arc::new(Checkpoints {
             settings,
-            series: Remote::open(&environment.sources.reloader.settings())?.series(control.chunks.space()),
+            series: Remote::open(reloaded)?.series(control.chunks.space()),
             node: all.cluster.node.clone(),
-            folder: environment
-                .folder
-                .map_or_else(|| all.cluster.placement_key.with_file_name("."), PathBuf::from),
+            folder: folder.map_or_else(|| all.cluster.placement_key.with_file_name("."), PathBuf::from),
             scratch: all.database.file.with_file_name("checkpoint.tmp"),
             logs: all.volume.as_ref().map(|it| it.exports.clone()),
             store: control.store.clone(),

@@ -13,9 +13,9 @@ use kodiak_service::db::{Database, DatabaseSettings, Migration, Row, Value, exec
 use kodiak_service::nbd::Device;
 use kodiak_service::values;
 
-use crate::control_plane::backup::changes::stop_capture;
+use crate::change_log::stop_capture;
 use crate::control_plane::control::truncate_wal;
-use crate::layout::count;
+use crate::text::count;
 
 const SERVICES: [(&str, &[Migration]); 5] = [
     ("identity", kodiak_identity::MIGRATIONS),

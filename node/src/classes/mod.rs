@@ -1,8 +1,6 @@
-//! Device classes: which one a disk has, and whether a change of them or of the rings is safe.
+//! Device classes: which one a disk has, and which ones the rings use.
 
-mod forecast;
 pub mod proposed;
-pub mod review;
 
 use std::collections::BTreeMap;
 

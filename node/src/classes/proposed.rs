@@ -13,7 +13,7 @@ use kodiak_cluster::disk::Slot;
 use super::{HDD, SSD, parse_assignment};
 use crate::config::data;
 use crate::config::settings::Settings;
-use crate::layout::disks;
+use crate::disks;
 
 /// The operator's choices by device name, beside the placement key.
 const FILE: &str = "device-classes.json";

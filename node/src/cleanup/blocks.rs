@@ -9,8 +9,7 @@ use kodiak_proxy::store::{CleanupHold, CleanupHost, Orphans, PeerState, Store};
 use kodiak_storage_api::{BlockKey, ObjectPath};
 use kodiak_storage_node::Node;
 
-use crate::health::{Code, Finding};
-use crate::metrics::Sources;
+use crate::finding::{Code, Finding};
 use crate::query::Query;
 use crate::report::Report;
 
@@ -21,12 +20,13 @@ struct ThisNode {
 }
 
 /// Call it before the collectors start.
-pub(crate) fn connect(store: &Store, sources: &Sources) {
-    store.set_cleanup_host(Box::new(ThisNode {
-        name: sources.health.settings().cluster.node.clone(),
-        node: sources.node.clone(),
-        cluster: sources.membership.clone().zip(sources.peers.clone()),
-    }));
+pub(crate) fn connect(
+    store: &Store,
+    name: String,
+    node: Arc<Node>,
+    cluster: Option<(Arc<Membership>, Arc<TlsPeers>)>,
+) {
+    store.set_cleanup_host(Box::new(ThisNode { name, node, cluster }));
 }
 
 #[async_trait]
@@ -66,7 +66,7 @@ async fn peer_state(peers: &TlsPeers, member: &Member) -> (String, PeerState) {
     (member.name.clone(), state)
 }
 
-pub(super) fn findings(store: &Store) -> Vec<Finding> {
+pub(crate) fn findings(store: &Store) -> Vec<Finding> {
     let finding = |(device, hold): (String, CleanupHold)| {
         match hold {
         CleanupHold::Implausible(orphans) => Some(super::held(&describe(&device, orphans))),
@@ -80,7 +80,7 @@ pub(super) fn findings(store: &Store) -> Vec<Finding> {
     store.cleanup_holds().into_iter().filter_map(finding).collect()
 }
 
-pub(super) async fn confirm(store: &Store) -> Vec<String> {
+pub(crate) async fn confirm(store: &Store) -> Vec<String> {
     store.confirm_cleanup().await.into_iter().map(|(device, orphans)| describe(&device, orphans)).collect()
 }
 

@@ -17,11 +17,10 @@ use kodiak_cluster::{ClusterMap, Member, Membership, TlsPeers};
 use kodiak_storage_api::{Clock, Timestamp};
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
-pub use vote::Reading;
 use vote::{SECOND, agree};
 
 use crate::config::settings::Settings;
-use crate::query::Query;
+use crate::query::{Query, Reading};
 
 const UNCONFIRMED: i64 = i64::MIN;
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -1,29 +1,11 @@
 //! Decides what time it is from the clocks of a cluster's voters. Every time is an offset from this machine's uptime,
 //! in microseconds, so it stays constant while a clock runs normally.
 
-use serde::{Deserialize, Serialize};
+use crate::query::Reading;
 
 pub const SECOND: i64 = 1_000_000;
 /// Clocks that are closer than this agree.
 pub const TOLERANCE: i64 = 30 * SECOND;
-
-/// What a node says about the time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reading {
-    /// Its system clock.
-    pub system: i64,
-    /// The time that a majority has last confirmed to it, advanced by its uptime since.
-    pub confirmed: Option<i64>,
-}
-
-impl Reading {
-    pub fn shifted(self, by: i64) -> Reading {
-        Reading {
-            system: self.system.saturating_add(by),
-            confirmed: self.confirmed.map(|time| time.saturating_add(by)),
-        }
-    }
-}
 
 pub fn agree(a: i64, b: i64) -> bool {
     a.abs_diff(b) <= TOLERANCE.unsigned_abs()

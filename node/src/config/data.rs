@@ -28,6 +28,8 @@ pub const WAITING: &str = "waiting";
 pub const PLACEMENT_KEY: &str = "placement.key";
 /// The file with the key that seals identity's secrets.
 pub const IDENTITY_KEY: &str = "identity.key";
+/// For people: `. openrc`.
+pub const OPENRC: &str = "openrc";
 /// The data directory of the packaged units.
 pub const SYSTEM: &str = "/var/lib/kodiak";
 /// The file by which `kodiak down` asks for a shutdown of the guests.

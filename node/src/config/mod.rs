@@ -1,6 +1,4 @@
 //! The configuration and the other files of a data directory.
-//!
-//! This is the crate's bottom layer. It imports nothing from the crate but [`crate::output`].
 
 pub mod account;
 pub mod data;
@@ -8,8 +6,10 @@ pub mod endpoints;
 pub mod host_folder;
 pub mod key_file;
 pub mod layers;
+pub mod ports;
 pub mod public_name;
 pub mod roles;
 pub mod running;
 pub mod settings;
+pub mod shared_volumes;
 pub mod tls_names;

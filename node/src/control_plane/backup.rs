@@ -24,13 +24,14 @@ use sha2::{Digest, Sha256};
 use tokio::fs::{File, OpenOptions, remove_file, rename, try_exists};
 use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
+use crate::change_log::{self, Position, Segments};
 use crate::config::data;
+use crate::config::data::OPENRC;
 use crate::config::settings::Settings;
 use crate::control_plane::binding::{NodeRecord, generation};
 use crate::control_plane::objects::Inside;
 use crate::control_plane::{identity, migration};
 use crate::output::complain;
-use changes::{Position, Segments};
 pub use schedule::{State, is_enabled};
 
 /// The container of the cloud's own store, and the folder in one elsewhere.
@@ -71,7 +72,7 @@ struct Head {
 impl Backups {
     /// Those in the cloud's own store.
     pub fn own(store: Arc<Store>, settings: &Settings) -> Result<Backups> {
-        let segments = Some(Segments(Arc::new(Inside::new(store.clone(), changes::CONTAINER))));
+        let segments = Some(Segments(Arc::new(Inside::new(store.clone(), change_log::CONTAINER))));
         let objects = Arc::new(Inside::new(store, PLACE));
         Ok(Backups { objects, folder: String::new(), vault: vault(settings)?, segments, position: None })
     }
@@ -411,7 +412,7 @@ pub async fn restore(
         NodeRecord { id, adopt: true }.write(settings)?;
     }
     if let Some(openrc) = head.and_then(|head| head.openrc) {
-        data::write_secret(&folder.join(identity::OPENRC), openrc.as_bytes())?;
+        data::write_secret(&folder.join(OPENRC), openrc.as_bytes())?;
     }
     replace(&settings.database.file, &restored.database.file).await?;
     if !is_current {
@@ -423,7 +424,6 @@ pub async fn restore(
     Ok(if is_current { format!("{chosen} and the changes since then") } else { chosen.clone() })
 }
 
-pub(crate) mod changes;
 mod schedule;
 mod stale;
 #[cfg(test)]

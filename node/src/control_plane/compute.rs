@@ -13,10 +13,11 @@ use kodiak_service::vault::Vault;
 use tokio::net::TcpListener;
 
 use crate::config::endpoints::{Endpoints, shell_word};
+use crate::config::ports::{self, port_or_free};
 use crate::config::settings::Settings;
 use crate::config::settings::services::Address;
 use crate::control_plane::control::Control;
-use crate::control_plane::descriptor::{Descriptor, Entry, NewService, port_or_free};
+use crate::control_plane::descriptor::{Descriptor, Entry, NewService};
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{image, network, volume};
 use crate::operator;
@@ -25,7 +26,7 @@ use crate::operator;
 pub const SERVICE: Descriptor = Descriptor {
     name: "compute",
     help: "Listen address for the compute service. Default on first start: the --listen IP, port 8774",
-    port: 8774,
+    port: ports::COMPUTE,
     catalog: &[Entry { kind: "compute", name: "nova", path: "/v2.1" }],
     set_listen: |settings, listen| settings.compute.iter_mut().for_each(|own| own.listen = listen),
     enable,
@@ -121,7 +122,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     wiring.endpoints.services.insert("console".into(), console.url.clone());
     let compute = run(own, console.url, wiring).await?;
     let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    let router = wiring.sources.close_when_stopping(router);
+    let router = wiring.lifecycle.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(compute.serve_console_on(console.listener, wiring.stopped.clone()));
     Ok(())

@@ -13,12 +13,13 @@ use kodiak_service::values;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use crate::change_log::{self, ChangeLog, Segments};
+use crate::config::data::OPENRC;
 use crate::config::settings::Settings;
-use crate::control_plane::backup::changes::{self, ChangeLog, Segments};
 use crate::control_plane::backup::{self, State};
 use crate::control_plane::binding::history::History;
 use crate::control_plane::objects::Inside;
-use crate::control_plane::{binding, identity, survival};
+use crate::control_plane::{binding, survival};
 
 /// The container of the chunks.
 pub const CHUNKS: &str = "chunks";
@@ -84,7 +85,7 @@ impl Control {
         }
         let (database, watcher) = binding::open(settings, store).await?;
         if settings.database.url.is_none()
-            && let Err(error) = changes::stop_capture(&database).await
+            && let Err(error) = change_log::stop_capture(&database).await
         {
             tracing::warn!(%error, "failed to remove the previous process's change log from the database");
         }
@@ -106,7 +107,7 @@ impl Control {
         let (sender, backup_requests) = backup::is_enabled(settings).then(|| mpsc::channel(1)).unzip();
         let changes = sender.clone().map(|backups| {
             let store = store.clone();
-            let segments = Segments(Arc::new(Inside::new(store.clone(), changes::CONTAINER)));
+            let segments = Segments(Arc::new(Inside::new(store.clone(), change_log::CONTAINER)));
             let is_redundant = move || survival::is_redundant(&store.current_map());
             Arc::new(ChangeLog::new(database.clone(), segments, backups, is_redundant))
         });
@@ -147,7 +148,7 @@ impl Control {
                 store: store.clone(),
                 database: self.database.clone(),
                 chunks: self.chunks.clone(),
-                openrc: folder.map(|folder| folder.join(identity::OPENRC)),
+                openrc: folder.map(|folder| folder.join(OPENRC)),
                 settings: settings.clone(),
                 changes: self.changes.clone(),
             };

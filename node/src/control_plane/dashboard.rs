@@ -1,25 +1,25 @@
 //! Wires the dashboard, and the admin API that shares its listener.
 
-mod backend;
-pub(crate) mod by_key;
-
 use anyhow::{Context, Result, ensure};
 use axum::routing::any_service;
 use kodiak_dashboard::{Node, SsoProvider, Upstream};
 use kodiak_service::serve;
 
-use crate::admin;
 use crate::config::endpoints::{Endpoints, IDENTITY_URL};
+use crate::config::ports;
 use crate::config::public_name;
 use crate::config::settings::Settings;
 use crate::control_plane::descriptor::Descriptor;
 use crate::control_plane::wiring::{Bound, Wiring};
 
+/// What the admin API's paths begin with.
+pub const ADMIN_PREFIX: &str = "/admin/v1";
+
 /// The web dashboard.
 pub const SERVICE: Descriptor = Descriptor {
     name: "dashboard",
     help: "Listen address for the web dashboard. Default on first start: the --listen IP, port 8088",
-    port: 8088,
+    port: ports::DASHBOARD,
     catalog: &[],
     set_listen: |settings, listen| settings.dashboard.iter_mut().for_each(|own| own.listen = listen),
     enable: |settings, new| {
@@ -72,7 +72,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         (None, own) => (format!("{}/v3", own.map_or("", String::as_str)), None),
     };
     let local = public_name::local(own.listen);
-    let admin = format!("{}://{local}{}", wiring.settings.scheme(), admin::PREFIX);
+    let admin = format!("{}://{local}{}", wiring.settings.scheme(), ADMIN_PREFIX);
     let upstream = Upstream { identity, ca_file, admin, s3_region: wiring.settings.proxy.s3.region.clone() };
     let server = own.server.clone();
     let mut node = Node::default();
@@ -96,9 +96,10 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         node.console = Some((url.clone(), compute.console_router(wiring.stopped.clone())));
     }
     let pages = kodiak_dashboard::node_router(own, upstream, node).map_err(anyhow::Error::msg)?;
-    let router = pages.route(&format!("{}/{{*path}}", admin::PREFIX), any_service(admin::start(wiring)?));
+    let admin_api = (wiring.start_admin_api)(wiring)?;
+    let router = pages.route(&format!("{}/{{*path}}", ADMIN_PREFIX), any_service(admin_api));
     let stop = wiring.stopped.clone();
-    let router = wiring.sources.close_when_stopping(router);
+    let router = wiring.lifecycle.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     Ok(())
 }

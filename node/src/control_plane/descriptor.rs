@@ -1,7 +1,7 @@
 //! What a node knows about each service besides identity.
 //!
 //! To add a service, write a module with a [`Descriptor`], list it in [`SERVICES`] and add its section to [`Settings`]
-//! and to [`services::addresses`].
+//! and to [`services::addresses`] and [`crate::config::ports::place_on_member`].
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,6 +11,7 @@ use futures_util::future::LocalBoxFuture;
 use kodiak_compute::ProcessRole;
 
 use crate::config::endpoints::Endpoints;
+use crate::config::ports::port_or_free;
 use crate::config::settings::Settings;
 use crate::config::settings::services::{self, Address};
 use crate::control_plane::wiring::{Bound, Wiring};
@@ -76,30 +77,6 @@ impl Descriptor {
     }
 }
 
-/// `port` on the IP address of `beside`. If another program listens there, or `beside` has port 0, a free port.
-pub fn port_or_free(beside: SocketAddr, port: u16) -> SocketAddr {
-    if beside.port() == 0 {
-        return beside;
-    }
-    let wanted = SocketAddr::new(beside.ip(), port);
-    match std::net::TcpListener::bind(wanted) {
-        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            let free = std::net::TcpListener::bind((beside.ip(), 0));
-            free.and_then(|listener| listener.local_addr()).unwrap_or(wanted)
-        }
-        _ => wanted,
-    }
-}
-
-/// `port` on the IP address of a cluster member's proxy. The catalog has one port for all members, so only members on
-/// loopback, which share a machine, fall back to a free one.
-pub fn member_address(proxy: SocketAddr, port: u16) -> SocketAddr {
-    match proxy.ip().is_loopback() || proxy.port() == 0 {
-        true => port_or_free(proxy, port),
-        false => SocketAddr::new(proxy.ip(), port),
-    }
-}
-
 /// The services that a configuration enables.
 pub fn enabled(settings: &Settings) -> impl Iterator<Item = (&'static Descriptor, Address)> {
     SERVICES.iter().filter_map(|service| Some((*service, service.address(settings)?)))
@@ -125,14 +102,5 @@ mod tests {
 
         let configured: Vec<&str> = services::addresses(&settings).map(|(name, _)| name).collect();
         assert_eq!(configured, Vec::from_iter(SERVICES.iter().map(|service| service.name)));
-    }
-
-    #[test]
-    fn a_default_port_that_is_in_use_gives_way_to_a_free_one() {
-        let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let taken = taken.local_addr().unwrap();
-        let chosen = port_or_free("127.0.0.1:8080".parse().unwrap(), taken.port());
-        assert!(![0, taken.port()].contains(&chosen.port()), "{chosen}");
-        assert_eq!(port_or_free("127.0.0.1:0".parse().unwrap(), 9292).port(), 0);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures_util::future::join_all;
+use kodiak_cluster::{Membership, TlsPeers};
 use kodiak_proxy::store::{Store, StoreError};
 use kodiak_service::chunks::Chunks;
 use kodiak_storage_api::{DeviceIndex, ErasureCode, Map, PolicyIndex, StorageNode, Tree};
@@ -13,11 +14,11 @@ use kodiak_volume::{StoreRank, Survives, Volumes};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::config::settings::VolumePlacement;
+use crate::config::settings::{Settings, VolumePlacement};
 use crate::control_plane::control::CHUNKS;
-use crate::control_plane::objects::ACCOUNT;
 use crate::control_plane::survival::{self, Devices};
-use crate::metrics::Sources;
+use crate::control_plane::wiring::OwnReport;
+use crate::object_plane::ACCOUNT;
 use crate::query::Query;
 use crate::report::Report;
 
@@ -30,7 +31,10 @@ pub struct Gauge {
     /// The name of this node.
     pub node: String,
     pub store: Arc<Store>,
-    pub sources: Arc<Sources>,
+    pub settings: Arc<Settings>,
+    /// `None` on a standalone node.
+    pub cluster: Option<(Arc<Membership>, Arc<TlsPeers>)>,
+    pub own_report: OwnReport,
     pub chunks: Chunks,
     /// The policies of `[volume_storage_policy]`.
     pub policies: Vec<u16>,
@@ -65,7 +69,7 @@ impl Gauge {
         let policy = container.as_ref().map_or(map.bulk_policy(), |info| info.directory.policy);
         let is_readable = matches!(container, Ok(_) | Err(StoreError::NoAccount | StoreError::NoContainer));
 
-        let settings = self.sources.health.settings().clone();
+        let settings = self.settings.clone();
         let is_database_safe = settings.database.url.is_some() || volumes.has_database_replica();
         // A standalone node's PostgreSQL is often on one of its own disks.
         let is_database_unknown = settings.database.url.is_some() && settings.cluster.folder.is_none();
@@ -108,9 +112,8 @@ impl Gauge {
 
     /// The reports of the nodes that respond, by name.
     async fn reports(&self) -> Vec<(String, Report)> {
-        let mut reports = vec![(self.node.clone(), self.sources.report())];
-        let Some(membership) = &self.sources.membership else { return reports };
-        let Some(peers) = &self.sources.peers else { return reports };
+        let mut reports = vec![(self.node.clone(), (self.own_report)())];
+        let Some((membership, peers)) = &self.cluster else { return reports };
 
         let map = membership.map();
         let mut queries = Vec::new();

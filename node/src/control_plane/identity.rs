@@ -15,6 +15,7 @@ use kodiak_service::serve;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::config::data::OPENRC;
 use crate::config::data::{random_text, write_secret};
 use crate::config::endpoints::{Login, shell_word};
 use crate::config::public_name::published;
@@ -23,18 +24,24 @@ use crate::config::settings::Settings;
 use crate::control_plane::catalog_urls::{on_every_member, on_this_node};
 use crate::control_plane::descriptor::{self, Descriptor};
 use crate::control_plane::listeners::IDENTITY;
-use crate::control_plane::services::Environment;
 use crate::control_plane::wiring::Bound;
+use crate::lifecycle::Lifecycle;
 
-/// For people: `. openrc`.
-pub const OPENRC: &str = "openrc";
 /// For `openstack --os-cloud kodiak`.
 const CLOUDS: &str = "clouds.yaml";
 const PASSWORD: &str = "export OS_PASSWORD=";
 
+/// What identity gets from the process that serves it.
+pub struct Process<'a> {
+    pub settings: &'a Settings,
+    /// The data folder of `kodiak up`, which holds the administrator's password.
+    pub folder: Option<&'a Path>,
+    pub(crate) lifecycle: &'a Arc<Lifecycle>,
+}
+
 /// Identity in this process. Until [`Serving::serve`] it only validates tokens and keys.
 pub struct Serving {
-    pub(super) identity: Identity,
+    pub(crate) identity: Identity,
     tasks: JoinSet<()>,
     /// The id of the administrators' project, if it exists.
     pub admin_project: Option<String>,
@@ -60,23 +67,23 @@ impl Serving {
     /// administrator and the catalog, and returns the login if this node knows the password.
     pub async fn serve(
         &mut self,
-        environment: &Environment<'_>,
+        process: &Process<'_>,
         Bound { listener, url }: Bound,
         urls: Urls,
         stopped: &watch::Receiver<bool>,
     ) -> Result<Option<Login>> {
-        let settings = environment.settings;
+        let settings = process.settings;
         let own = settings.identity.as_ref().context("the configuration has no section [identity]")?;
         let mut login = None;
-        if let Some(folder) = environment.folder {
+        if let Some(folder) = process.folder {
             login = self.administrator(settings, folder, &url, &urls).await?;
             self.admin_project = self.identity.admin_project_id().await?;
         }
         // The stored URLs of these two name the node that started last, which may be the one that has failed.
         let always: &[&str] =
-            if environment.settings.cluster.ovn_failover { &["compute", "network"] } else { &[] };
-        self.identity.prefer_endpoints_always_for(REGION, own_endpoints(environment, &urls), always);
-        let router = environment.sources.close_when_stopping(self.identity.router()?);
+            if process.settings.cluster.ovn_failover { &["compute", "network"] } else { &[] };
+        self.identity.prefer_endpoints_always_for(REGION, own_endpoints(process, &urls), always);
+        let router = process.lifecycle.close_when_stopping(self.identity.router()?);
         self.tasks.spawn(serve::run_on(listener, router, &own.server, stopped.clone()));
         self.tasks.spawn(self.identity.clone().background(stopped.clone()));
         tracing::info!(url, "identity service started");
@@ -211,9 +218,9 @@ pub async fn open(settings: &Settings, database: Database) -> Result<Identity> {
 }
 
 /// The entries for which this node reports its own URLs instead of the stored ones.
-fn own_endpoints(environment: &Environment<'_>, urls: &Urls) -> Vec<CatalogEntry> {
-    let settings = environment.settings;
-    if settings.cluster.folder.is_some() && environment.folder.is_some() {
+fn own_endpoints(process: &Process<'_>, urls: &Urls) -> Vec<CatalogEntry> {
+    let settings = process.settings;
+    if settings.cluster.folder.is_some() && process.folder.is_some() {
         // Each `kodiak up` stores its own scheme and ports, which may not be this node's.
         catalog(urls)
     } else if settings.roles.has(Role::Proxy) {

@@ -6,6 +6,7 @@ use kodiak_service::serve;
 use kodiak_service::vault::Vault;
 use tokio::net::TcpListener;
 
+use crate::config::ports;
 use crate::config::public_name::published;
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Descriptor, Entry};
@@ -15,7 +16,7 @@ use crate::control_plane::wiring::{Bound, Wiring};
 pub const SERVICE: Descriptor = Descriptor {
     name: "image",
     help: "Listen address for the image service. Default on first start: the --listen IP, port 9292",
-    port: 9292,
+    port: ports::IMAGE,
     catalog: &[Entry { kind: "image", name: "glance", path: "" }],
     set_listen: |settings, listen| settings.image.iter_mut().for_each(|own| own.listen = listen),
     enable: |settings, new| {
@@ -51,7 +52,7 @@ async fn serve_api(bound: Bound, wiring: &mut Wiring<'_>) -> Result<Images> {
     let images = kodiak_image::open(own, dependencies).await?;
     images.offer(wiring.settings.image_catalogue.clone().unwrap_or_default().load()?);
     let (router, stop) = (images.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    let router = wiring.sources.close_when_stopping(router);
+    let router = wiring.lifecycle.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     Ok(images)
 }

@@ -4,6 +4,7 @@ use anyhow::{Context, Result};
 use kodiak_network::Dependencies;
 use kodiak_service::serve;
 
+use crate::config::ports;
 use crate::control_plane::descriptor::{Descriptor, Entry};
 use crate::control_plane::wiring::{Bound, Wiring};
 
@@ -11,7 +12,7 @@ use crate::control_plane::wiring::{Bound, Wiring};
 pub const SERVICE: Descriptor = Descriptor {
     name: "network",
     help: "Listen address for the network service. Default on first start: the --listen IP, port 9696",
-    port: 9696,
+    port: ports::NETWORK,
     catalog: &[Entry { kind: "network", name: "neutron", path: "" }],
     set_listen: |settings, listen| settings.network.iter_mut().for_each(|own| own.listen = listen),
     enable: |settings, new| {
@@ -31,7 +32,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let networks = kodiak_network::open(own, Dependencies { db, queue, host: wiring.host.clone() }).await?;
     let cluster = &wiring.settings.cluster;
     if cluster.folder.is_some() {
-        let membership = wiring.sources.membership.clone();
+        let membership = wiring.cluster.clone().map(|(membership, _)| membership);
         let is_alive = move |node: &str| membership.as_ref().is_some_and(|members| members.hears(node));
         let claim = networks.claim_builtin_ovn_among(cluster.node.clone(), is_alive, wiring.stopped.clone());
         wiring.tasks.spawn(claim.await?);
@@ -40,7 +41,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
         networks.bootstrap(project).await.context("cannot create the default networks")?;
     }
     let (router, stop) = (networks.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    let router = wiring.sources.close_when_stopping(router);
+    let router = wiring.lifecycle.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(networks.clone().background(wiring.stopped.clone()));
     wiring.networks = Some(networks);

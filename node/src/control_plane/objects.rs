@@ -13,9 +13,7 @@ use kodiak_storage_api::{Entry, ListQuery, Mode, ObjectPath, PolicyIndex};
 use tokio::sync::OnceCell;
 
 use super::control::CHUNKS;
-
-/// No user's: clients reach no account that begins with a dot.
-pub const ACCOUNT: &str = ".kodiak";
+use crate::object_plane::ACCOUNT;
 
 /// A container with what services keep.
 pub struct Inside {

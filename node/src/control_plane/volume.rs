@@ -8,26 +8,25 @@ use anyhow::{Context, Result, ensure};
 use kodiak_service::serve;
 use kodiak_volume::{BackendSettings, Dependencies, Deployment, Glance, Role, Volumes};
 
+use crate::config::ports;
 use crate::config::settings::{Settings, VolumePlacement};
+use crate::config::shared_volumes::{SHARED_CAPACITY, cluster_wide, is_shared};
 use crate::control_plane::containers::Accounts;
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::{Descriptor, Entry, NewService};
 use crate::control_plane::free_space::Gauge;
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{compute, image};
-use crate::object_plane::placement::placement;
 use crate::object_plane::users::admin_account;
 use crate::operator;
-
-/// The capacity of a cluster's default back end, in GiB.
-pub const SHARED_CAPACITY: u64 = 10_240;
+use crate::placement::placement;
 
 /// Cinder.
 pub const SERVICE: Descriptor = Descriptor {
     name: "volume",
     help: "Listen address for the volume service. Default on first start: the --listen IP, port 8776. With port 0 \
            on first start, an available LVM volume group is not used",
-    port: 8776,
+    port: ports::VOLUME,
     catalog: &[
         Entry { kind: "block-storage", name: "cinder", path: "/v3" },
         // For clients that know it by this name, and want the project in the path.
@@ -74,33 +73,6 @@ fn enable(all: &mut Settings, NewService { folder: data, listen }: NewService<'_
     )))
 }
 
-fn is_shared(backend: &BackendSettings) -> bool {
-    matches!(backend, BackendSettings::Object { .. })
-}
-
-/// The name for a back end in the object store, if there is none yet.
-fn missing_name(own: &kodiak_volume::Settings) -> Option<&'static str> {
-    let name = if own.backends.contains_key("store") { "cluster-store" } else { "store" };
-    (!own.backends.values().any(is_shared)).then_some(name)
-}
-
-/// The name of the `object` back end that other members will have and this node lacks.
-pub fn missing_shared_backend(settings: &Settings) -> Option<&'static str> {
-    missing_name(settings.volume.as_ref()?)
-}
-
-/// What another member can copy of a node's settings: no local storage, and at least one back end in the object store.
-pub fn cluster_wide(own: &kodiak_volume::Settings) -> kodiak_volume::Settings {
-    let mut backends: BTreeMap<String, BackendSettings> = own.backends.clone();
-    backends.retain(|_, backend| is_shared(backend));
-    backends.extend(
-        missing_name(own)
-            .map(|name| (name.to_owned(), BackendSettings::Object { capacity: SHARED_CAPACITY })),
-    );
-    let kodiak_volume::Settings { host, exports, .. } = Default::default();
-    kodiak_volume::Settings { host, exports, backends, iscsi: None, ..own.clone() }
-}
-
 /// Checks `[volume_storage_policy]`, and returns the index of each backend's storage policy.
 pub fn backend_policies(settings: &Settings) -> Result<BTreeMap<String, u16>> {
     let mut policies = BTreeMap::new();
@@ -144,7 +116,7 @@ async fn start(role: Role, bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> 
     let volumes = open(role, wiring).await?;
     let server = section(wiring.settings)?.server.clone();
     let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
-    let router = wiring.sources.close_when_stopping(router);
+    let router = wiring.lifecycle.close_when_stopping(router);
     wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
     wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
     Ok(())
@@ -182,7 +154,9 @@ async fn open(role: Role, wiring: &mut Wiring<'_>) -> Result<Volumes> {
         let gauge = Gauge {
             node,
             store: store.clone(),
-            sources: wiring.sources.clone(),
+            settings: Arc::new(wiring.settings.clone()),
+            cluster: wiring.cluster.clone(),
+            own_report: wiring.own_report.clone(),
             chunks: wiring.control.chunks.clone(),
             policies: policies.into_values().collect(),
         };

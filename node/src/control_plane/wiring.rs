@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use axum::Router;
 use kodiak_auth::Secret;
+use kodiak_cluster::{Membership, TlsPeers};
 use kodiak_listener::{Listener, Transport};
 use kodiak_service::context::Verifier;
 use kodiak_service::keystone::Keystone;
@@ -18,7 +20,8 @@ use crate::config::settings::Settings;
 use crate::config::settings::services::Address;
 use crate::control_plane::control::Control;
 use crate::control_plane::descriptor::Descriptor;
-use crate::metrics::Sources;
+use crate::lifecycle::Lifecycle;
+use crate::report::Report;
 
 /// A listener that is bound before any service starts, because the catalog and the peers need its address.
 pub struct Bound {
@@ -41,6 +44,9 @@ impl Bound {
     }
 }
 
+/// Builds this node's report, and returns at once.
+pub type OwnReport = Arc<dyn Fn() -> Report + Send + Sync>;
+
 /// The parts that services share while they start.
 pub struct Wiring<'a> {
     /// The configuration.
@@ -51,8 +57,14 @@ pub struct Wiring<'a> {
     pub transport: Transport,
     /// With TLS, the client that trusts the listeners of this process.
     pub https_client: Option<reqwest::Client>,
-    /// The metrics, devices and background jobs of this node.
-    pub sources: Arc<Sources>,
+    /// Tells the listeners when the node is stopping.
+    pub lifecycle: Arc<Lifecycle>,
+    /// `None` on a standalone node.
+    pub cluster: Option<(Arc<Membership>, Arc<TlsPeers>)>,
+    /// Builds this node's report.
+    pub own_report: OwnReport,
+    /// Starts the admin API, and returns its router.
+    pub start_admin_api: &'a dyn Fn(&mut Wiring<'_>) -> Result<Router>,
     /// Becomes true when the server stops.
     pub stopped: &'a watch::Receiver<bool>,
     /// Accepts users' tokens and `token`.

@@ -17,8 +17,8 @@ use super::{Shape, check_unused};
 use crate::config::data::{self, CONFIG};
 use crate::config::settings::Settings;
 use crate::control_plane::binding::history;
-use crate::object_plane::standalone;
 use crate::operator;
+use crate::placement;
 
 /// Exists from the beginning of a first start until the node accepts clients.
 pub(crate) const MARKER: &str = "first-start";
@@ -89,7 +89,7 @@ impl FirstStart {
     }
 
     fn clear_devices(&self, settings: &Settings) -> Result<()> {
-        let (store, _) = standalone::device_list(settings)?;
+        let (store, _) = placement::device_list(settings)?;
         for device in &self.devices {
             // Another store may have taken the same empty disk meanwhile.
             let text = fs::read(device.join(IDENTITY)).unwrap_or_default();

@@ -8,10 +8,11 @@ use kodiak_compute::ProcessRole;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::{Code, Facts, Finding};
+use super::Facts;
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
-use crate::object_plane::placement;
+use crate::finding::{Code, Finding};
+use crate::placement;
 
 /// Keys that may differ inside a shared section.
 const LOCAL_KEYS: [&str; 7] =

@@ -8,8 +8,8 @@ use kodiak_listener::Tls;
 use time::{Duration, OffsetDateTime};
 use x509_parser::pem::Pem;
 
-use super::{Code, Finding};
 use crate::config::settings::Settings;
+use crate::finding::{Code, Finding};
 
 /// Two weeks leave time to repair a renewal that has failed.
 const HTTPS_WARNING: Duration = Duration::days(14);

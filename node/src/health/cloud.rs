@@ -8,11 +8,11 @@ use kodiak_service::{brake, values};
 use kodiak_volume::Volumes;
 use serde::{Deserialize, Serialize};
 
-use super::{Code, Facts, Finding};
+use super::Facts;
 use crate::cleanup;
 use crate::config::settings::Settings;
-use crate::layout::count;
-use crate::transfers::printable;
+use crate::finding::{Code, Finding};
+use crate::text::{count, printable};
 
 /// Further volumes or servers with the same problem are not named.
 const MAX_NAMED: usize = 20;

@@ -2,18 +2,38 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use kodiak_dashboard::status::Disk;
 use kodiak_storage_api::Placement;
 
-use super::{Code, Finding, Node};
+use super::Node;
+use crate::finding::{Code, Finding};
+
+/// A disk, with all the devices on it.
+#[derive(Default)]
+pub struct Disk {
+    /// The node's name.
+    pub node: String,
+    /// The devices' names. Empty if the node is down.
+    pub devices: Vec<String>,
+    /// Why the device has failed or the node is down.
+    pub problem: Option<String>,
+    /// The size of the devices' file systems.
+    pub size_bytes: u64,
+    /// Their free space.
+    pub available_bytes: u64,
+    /// The device class, if one is assigned.
+    pub class: Option<String>,
+    /// The partition replicas that belong on it.
+    pub partitions: u64,
+    /// Those that wait for backfill.
+    pub missing_partitions: u64,
+}
 
 /// A failed device, and a node that is down, each get an entry of their own.
 pub fn of(placement: &Placement, node: &Node) -> Vec<Disk> {
-    let new = |problem: Option<&str>| {
-        let mut disk = Disk::default();
-        disk.node.clone_from(&node.name);
-        disk.problem = problem.map(str::to_owned);
-        disk
+    let new = |problem: Option<&str>| Disk {
+        node: node.name.clone(),
+        problem: problem.map(str::to_owned),
+        ..Disk::default()
     };
     let (devices, report) = match &node.status {
         Ok(status) => (&status.devices, &status.report),

@@ -1,20 +1,26 @@
 //! What only an assessment asks of a node. Unlike a report, it reads files and the database.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use kodiak_dashboard::status::Rate;
+use kodiak_proxy::store::Store;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::cloud::Cloud;
-use super::{Code, Finding, Node, agreement, certificates, moves, overload, root_key, unlisted};
+use super::{Monitor, Node, agreement, certificates, moves, overload, root_key, unlisted};
 use crate::config::settings::Settings;
 use crate::control_plane::binding;
+use crate::control_plane::state::State;
+use crate::finding::{Code, Finding};
 use crate::local::{self, Request};
-use crate::metrics::Sources;
 use crate::operator::Operator;
+use crate::reload::Reloader;
+use crate::root_key::RootKey;
+use crate::traffic::{History, Rate};
 
 /// Shorter than the timeout of a call between members.
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -40,12 +46,22 @@ pub struct Facts {
     pub(super) traffic: Vec<Rate>,
 }
 
-impl Sources {
-    pub async fn facts(&self) -> Facts {
-        let settings = self.health.settings();
-        let tls = self.health.tls.clone();
-        let own = self.reloader.settings();
-        let identity_key = self.health.identity_key.get().cloned();
+/// The parts of the node that [`Monitor::facts`] reads.
+pub(crate) struct FactSources<'a> {
+    pub store: &'a Arc<Store>,
+    pub reloader: &'a Reloader,
+    pub root_key: &'a RootKey,
+    pub traffic: &'a History,
+    pub control_plane: &'a watch::Receiver<State>,
+    pub is_member: bool,
+}
+
+impl Monitor {
+    pub(crate) async fn facts(&self, node: FactSources<'_>) -> Facts {
+        let settings = self.settings();
+        let tls = self.tls.clone();
+        let own = node.reloader.settings();
+        let identity_key = self.identity_key.get().cloned();
         let read_files = move || {
             let mut facts = Facts {
                 findings: certificates::check(&own, tls.as_deref()),
@@ -68,49 +84,49 @@ impl Sources {
             findings: vec![unknown("its settings and certificates", error.to_string())],
             ..Facts::default()
         });
-        facts.traffic = self.traffic.by_minute();
-        facts.findings.extend(self.reloader.finding().into_iter().chain(self.root_key.finding()));
+        facts.traffic = node.traffic.by_minute();
+        facts.findings.extend(node.reloader.finding().into_iter().chain(node.root_key.finding()));
         facts.findings.extend(overload::finding(
             kodiak_proxy::overload::last_refusal(),
             kodiak_proxy::overload::last_full_backlog(),
             Instant::now(),
         ));
-        facts.findings.extend(moves::failed_transition(&self.losses.store));
-        facts.findings.extend(self.cleanup_findings().await);
-        if self.losses.store.has_failing_folds() {
+        facts.findings.extend(moves::failed_transition(node.store));
+        facts.findings.extend(crate::cleanup::blocks::findings(node.store));
+        if node.store.has_failing_folds() {
             let problem = "it cannot complete some versioned PUTs. Check its log and its devices";
             facts.findings.push(Code::NODE_PROBLEM.finding(problem.to_owned()));
         }
 
-        let current = self.reloader.settings();
+        let current = node.reloader.settings();
         let (cloud, wrong_key, ended_keys, drift) = tokio::join!(
-            self.read_cloud(),
-            Box::pin(root_key::finding(&self.losses.store)),
-            Box::pin(super::limited_keys::finding(&current, &self.losses.store)),
+            self.read_cloud(node.control_plane),
+            Box::pin(root_key::finding(node.store)),
+            Box::pin(super::limited_keys::finding(&current, node.store)),
             crate::bootstrap::drift::finding()
         );
         facts.findings.extend([wrong_key, ended_keys, drift].into_iter().flatten());
         let cloud = cloud.map_err(|error| format!("{error:#}"));
         let has_disks = settings.volume.is_some() || settings.compute.is_some();
         facts.cloud = (cloud.is_ok() || has_disks && settings.uses_database()).then_some(cloud);
-        if self.membership.is_some() && !settings.uses_database() {
-            let is_recorded = Box::pin(binding::is_recorded(self.losses.store.clone()));
+        if node.is_member && !settings.uses_database() {
+            let is_recorded = Box::pin(binding::is_recorded(node.store.clone()));
             facts.has_remote_database = matches!(timeout(STORE_TIMEOUT, is_recorded).await, Ok(Ok(true)));
         }
         facts
     }
 
-    async fn read_cloud(&self) -> Result<Cloud> {
-        let is_down = self.control_plane.borrow().problem().is_some();
-        let source = self.health.cloud.lock().clone().filter(|_| !is_down);
+    async fn read_cloud(&self, control_plane: &watch::Receiver<State>) -> Result<Cloud> {
+        let is_down = control_plane.borrow().problem().is_some();
+        let source = self.cloud.lock().clone().filter(|_| !is_down);
         let source = source.context("the control plane is not running")?;
         let read = async {
-            let mut last = self.health.last_cloud.lock().await;
+            let mut last = self.last_cloud.lock().await;
             let begun = Instant::now();
             if let Some((cloud, _)) = last.as_ref().filter(|(_, stale)| begun < *stale) {
                 return anyhow::Ok(cloud.clone());
             }
-            let cloud = source.read(self.health.settings()).await?;
+            let cloud = source.read(self.settings()).await?;
             let took = begun.elapsed();
             *last = (took > SLOW_READ).then(|| (cloud.clone(), begun + took * 10));
             Ok(cloud)

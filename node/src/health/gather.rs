@@ -10,9 +10,9 @@ use super::Node;
 use super::replicas::Inventory;
 use crate::config::settings::Settings;
 use crate::local::{self, Request};
-use crate::object_plane::placement;
 use crate::operator::Operator;
 use crate::output::complain;
+use crate::placement;
 use crate::query::Query;
 
 /// The newest rings, and the report of each node. Blocks, for some seconds if replicas differ.

@@ -5,11 +5,11 @@ use std::time::Duration;
 use kodiak_proxy::s3::limited_keys_of_other_access_keys;
 use kodiak_proxy::store::Store;
 
-use super::{Code, Finding};
 use crate::config::data::administrator;
 use crate::config::settings::Settings;
-use crate::layout::count;
+use crate::finding::{Code, Finding};
 use crate::object_plane::users;
+use crate::text::count;
 
 /// A store that does not respond has findings of its own.
 const TIMEOUT: Duration = Duration::from_secs(2);

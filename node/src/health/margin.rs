@@ -1,13 +1,14 @@
 //! How many more disks or nodes may fail.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
-use kodiak_storage_api::{Placement, Tolerance};
+use kodiak_storage_api::Placement;
 use serde::Serialize;
 
 use super::Node;
 use super::empty_rings::empty_block_trees;
 use super::replicas::{Device, Inventory, Replicas, can_survey};
+use crate::dispersion::survives;
 
 /// Failures that the worst partition survives: so many disks, or so many nodes.
 #[derive(Clone, Copy, Serialize)]
@@ -32,13 +33,6 @@ pub struct Margins {
     /// A running node can compare the replicas that differ. Releases up to 0.3.0 cannot.
     #[serde(skip)]
     pub can_survey: bool,
-}
-
-/// How many of the largest groups can go while `needed` replicas remain.
-pub(crate) fn survives<T: Ord>(replicas: impl Iterator<Item = T>, needed: usize) -> usize {
-    let mut groups = BTreeMap::new();
-    replicas.for_each(|group| *groups.entry(group).or_insert(0) += 1);
-    Tolerance::of_spread(groups.into_values().collect(), needed).nodes
 }
 
 impl Margin {

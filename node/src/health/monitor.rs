@@ -11,9 +11,10 @@ use metrics_exporter_prometheus::PrometheusBuilder;
 use parking_lot::Mutex;
 
 use super::cloud::Cloud;
-use super::{CloudSource, Code, Health, MAX_USED_PERCENT, Summary, agreement, gather_in_node};
+use super::{CloudSource, Health, MAX_USED_PERCENT, Summary, agreement, gather_in_node};
 use crate::config::data;
 use crate::config::settings::Settings;
+use crate::finding::Code;
 
 /// An assessment reads a digest of every partition, and pages poll. It is reused for this multiple of the time that it
 /// took.

@@ -1,5 +1,6 @@
 //! Moves between storage policies in `kodiak status`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -8,11 +9,10 @@ use kodiak_storage_api::Placement;
 use serde::Serialize;
 
 use super::margin::Margin;
-use super::{Code, Finding};
 use crate::config::settings::Settings;
+use crate::finding::{Code, Finding};
 use crate::local::{self, Request};
-use crate::metrics::Sources;
-use crate::transfers::printable;
+use crate::text::printable;
 
 /// The rest of the status must not wait long for a store that is unwell.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,8 +29,8 @@ pub struct Move {
 }
 
 /// The node's response to [`Request::Moves`].
-pub(crate) async fn reports(sources: &Sources) -> Result<Vec<MoveReport>> {
-    let reports = Box::pin(sources.losses.store.unfinished_moves());
+pub(crate) async fn reports(store: &Arc<Store>) -> Result<Vec<MoveReport>> {
+    let reports = Box::pin(store.unfinished_moves());
     Ok(tokio::time::timeout(TIMEOUT, reports).await.context("the store has not responded")??)
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{Code, Finding};
+use crate::finding::{Code, Finding};
 
 /// Long enough for an operator to look after a client has complained.
 const RECENT_MINUTES: u64 = 10;

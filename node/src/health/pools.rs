@@ -2,11 +2,25 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use kodiak_dashboard::status::Pool;
 use kodiak_storage_api::Placement;
 
 use super::Node;
 use crate::classes;
+
+/// The raw space of a device class, or of a store without classes.
+#[derive(Default)]
+pub struct Pool {
+    /// The device class.
+    pub class: Option<String>,
+    /// Whether all its devices are up and have their data. The sizes count only those that are up.
+    pub is_complete: bool,
+    /// The size of the file systems.
+    pub size_bytes: u64,
+    /// Their free space.
+    pub available_bytes: u64,
+    /// What can be added until the fullest disk has only its reserve left.
+    pub writable_bytes: u64,
+}
 
 /// Leaves out the devices that get no data.
 pub fn of(placement: &Placement, nodes: &[Node]) -> Vec<Pool> {
@@ -22,8 +36,7 @@ pub fn of(placement: &Placement, nodes: &[Node]) -> Vec<Pool> {
 }
 
 fn measure(class: Option<&str>, members: &HashSet<(&str, &str)>, nodes: &[Node]) -> Pool {
-    let mut pool = Pool::default();
-    pool.class = class.map(str::to_owned);
+    let mut pool = Pool { class: class.map(str::to_owned), ..Pool::default() };
     let mut complete = 0;
     let mut smallest_spare_share: f64 = 1.0;
 

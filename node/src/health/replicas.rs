@@ -6,7 +6,7 @@ use kodiak_storage_api::{Mode, Partition, Placement, Protection, Tree};
 use kodiak_storage_node::repair::survey::{DeviceName, Gap, Scope};
 
 use super::Node;
-use super::dispersion::{Wanted, wanted};
+use crate::dispersion::{Wanted, wanted};
 
 /// A device that is in service.
 #[derive(Clone, Copy, PartialEq, Eq)]

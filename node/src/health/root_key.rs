@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kodiak_proxy::store::{KeyError, Store};
 
-use super::{Code, Finding};
+use crate::finding::{Code, Finding};
 
 /// A store that does not respond has findings of its own.
 const TIMEOUT: Duration = Duration::from_secs(2);

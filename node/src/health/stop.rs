@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::Node;
 use super::replicas::{Device, Inventory, Replicas, can_survey};
-use crate::layout::count;
 use crate::local::Status;
+use crate::text::count;
 
 /// The answer to "may this node stop?".
 #[derive(Clone, Debug, Serialize)]

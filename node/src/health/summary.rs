@@ -9,23 +9,22 @@ use std::path::Path;
 
 use anyhow::Result;
 use kodiak_cluster::message::DeviceRoom;
-use kodiak_dashboard::status::{Disk, Pool, Rate};
 use kodiak_storage_api::{Placement, Policy, Protection};
 use serde::Serialize;
 
 use self::classes::Class;
 use super::facts::Gathered;
-use super::finding::Severity;
 use super::margin::{Margin, Margins, margins};
 use super::moves::{self, Move};
-use super::{Code, Finding, Node, Transfers, agreement, cloud, disks, pools};
-use crate::admin::traffic::sum_rates;
-use crate::checkpoint::scheduler::CheckpointState;
+use super::{Disk, Node, Pool, Transfers, agreement, cloud, disks, pools};
 use crate::config::settings::Settings;
-use crate::layout::{PolicyLayout, Shortfall, count};
+use crate::finding::{Code, Finding, Severity};
+use crate::layout::{PolicyLayout, Shortfall};
 use crate::object_plane::standalone::has_single_copies;
 use crate::recovery::kit::reminder;
-use crate::report::{Losses, Report};
+use crate::report::{CheckpointState, Losses, Report};
+use crate::text::count;
+use crate::traffic::{Rate, sum_rates};
 
 /// The numbers are the values of `kodiak_health_status`.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -114,15 +113,15 @@ pub struct Summary {
     checkpoint: Option<CheckpointState>,
     needs_recovery_kit: bool,
     /// The most severe first.
-    pub(super) findings: Vec<Finding>,
+    pub(crate) findings: Vec<Finding>,
     /// The messages of the findings.
-    advice: Vec<String>,
+    pub(crate) advice: Vec<String>,
     #[serde(skip)]
-    disks: Vec<Disk>,
+    pub(crate) disks: Vec<Disk>,
     #[serde(skip)]
     pub(crate) pools: Vec<Pool>,
     #[serde(skip)]
-    traffic: Vec<Rate>,
+    pub(crate) traffic: Vec<Rate>,
 }
 
 fn used_percent(size: u64, available: u64) -> u64 {

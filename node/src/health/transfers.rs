@@ -1,17 +1,18 @@
 //! Imports and bucket replication in `kodiak status`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kodiak_proxy::store::Store;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Code, Finding};
 use crate::config::settings::Settings;
-use crate::layout::count;
+use crate::finding::{Code, Finding};
 use crate::local::{self, NOT_RUNNING, Request};
-use crate::metrics::Sources;
-use crate::transfers::{Kind, Report, State, age, printable};
+use crate::text::{age, count, printable};
+use crate::transfers::{Kind, Report, State};
 
 /// The rest of the status must not wait long for a store that is unwell.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,8 +41,8 @@ struct Entry {
 
 impl Transfers {
     /// The node's response to [`Request::Transfers`].
-    pub(crate) async fn reports(sources: &Sources) -> Result<Value> {
-        let reports = Box::pin(sources.losses.store.transfer_status());
+    pub(crate) async fn reports(store: &Arc<Store>) -> Result<Value> {
+        let reports = Box::pin(store.transfer_status());
         Ok(tokio::time::timeout(TIMEOUT, reports).await.context("the store has not responded")??)
     }
 

@@ -9,12 +9,14 @@ use kodiak_ring::Device;
 use kodiak_storage_api::{Mode, Placement};
 
 use super::facts::ask_all;
-use super::{Code, Finding, gather};
+use super::gather;
 use crate::config::data;
 use crate::config::settings::Settings;
-use crate::object_plane::{placement, standalone};
+use crate::finding::{Code, Finding};
+use crate::object_plane::standalone;
 use crate::operator::Operator;
 use crate::output::complain;
+use crate::placement;
 use crate::query::Query;
 
 /// Names what was given up.

@@ -10,10 +10,11 @@ use kodiak_storage_api::{ErasureCode, Protection};
 use kodiak_storage_node::{DeviceSettings, IndexSettings};
 
 use super::plan::Plan;
-use super::{count, disks};
-use crate::bootstrap::is_in_image;
 use crate::classes::proposed::ClassOptions;
 use crate::config::data;
+use crate::disks;
+use crate::process::is_in_image;
+use crate::text::count;
 
 #[derive(Args, Clone, Debug, Default)]
 pub struct StorageOptions {

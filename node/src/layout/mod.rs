@@ -1,10 +1,7 @@
 //! Tells the operator what a store's layout survives and holds, and where it falls short.
 
-pub mod disks;
-pub(crate) mod indexes;
 pub mod initial;
 pub(crate) mod plan;
-pub(crate) mod pools;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -17,12 +14,14 @@ use kodiak_ring::{Device, PolicyIndex};
 use kodiak_storage_api::{Placement, Policy, Protection, Tolerance};
 use serde::Serialize;
 
-use self::indexes::IndexFileSystems;
 use crate::config::data;
 use crate::config::endpoints::shell_word;
 use crate::config::settings::Settings;
+use crate::disks;
+use crate::disks::indexes::{self, IndexFileSystems};
 use crate::local::{self, Contents, Request};
-use crate::object_plane::{member, placement};
+use crate::placement;
+use crate::text::count;
 
 /// One storage policy, with every device working.
 #[derive(Serialize)]
@@ -58,11 +57,6 @@ pub fn archive_class_warning(policy: &str) -> Option<String> {
              unless they get --force-glacier-transfer. Name it standard-ia or glacier-ir instead."
         )
     })
-}
-
-/// `1 disk` or `2 disks`.
-pub fn count(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// By policy index. `size` is a device's share of its file system. For `outage_group`, see
@@ -183,7 +177,7 @@ impl Shortfall {
                 objects.iter().map(|it| it.ring.replicas()).collect(),
             ),
             Some(home) => {
-                let map = member::stored_map(home, &settings.cluster.node)?;
+                let map = placement::stored_map(home, &settings.cluster.node)?;
                 (map.directory_replicas.into(), map.policies.iter().map(|it| it.replicas.into()).collect())
             }
         };

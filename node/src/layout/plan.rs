@@ -8,10 +8,10 @@ use kodiak_cluster::disk::Slot;
 use kodiak_storage_api::Protection;
 use kodiak_storage_node::IndexSettings;
 
-use super::disks;
 use super::initial::{self, StorageOptions};
 use crate::classes::{SSD, proposed};
 use crate::config::data;
+use crate::disks;
 
 /// The policy on the SSDs. It is the first, because that one holds the maps of sharded listings.
 pub const FAST: &str = "fast";

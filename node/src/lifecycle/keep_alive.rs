@@ -6,14 +6,14 @@ use axum::Router;
 use axum::response::Response;
 use hyper::header::{CONNECTION, HeaderValue};
 
-use crate::metrics::Sources;
+use super::Lifecycle;
 
-impl Sources {
+impl Lifecycle {
     /// Adds `Connection: close` to the router's responses once the node is stopping.
     pub fn close_when_stopping(self: &Arc<Self>, router: Router) -> Router {
-        let sources = self.clone();
+        let lifecycle = self.clone();
         router.layer(axum::middleware::map_response(move |mut response: Response| {
-            if sources.lifecycle.is_stopping() {
+            if lifecycle.is_stopping() {
                 // A protocol upgrade keeps its own value.
                 response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
             }

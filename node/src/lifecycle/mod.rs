@@ -1,13 +1,12 @@
 //! Restarts that clients do not notice.
 //!
-//! A member that starts serves at once, but reports ready only after [`rejoin`]. A member that stops reports unready
-//! first, and serves until load balancers have noticed. [`may_stop`] tells whether the cluster can spare it.
+//! A member that starts serves at once, but reports ready only after [`crate::rejoin`]. A member that stops reports unready
+//! first, and serves until load balancers have noticed.
+//! [`crate::health::may_stop`] tells whether the cluster can spare it.
 
+mod call_back;
 mod keep_alive;
-pub mod may_stop;
-pub mod rejoin;
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -16,16 +15,15 @@ use kodiak_cluster::{Member, MemberState, Membership, TlsPeers};
 use kodiak_proxy::store::Store;
 use parking_lot::Mutex;
 
-use crate::bootstrap::is_in_image;
-use crate::config::settings::{ClusterSettings, Settings};
-use may_stop::StopCheck;
+use crate::config::settings::ClusterSettings;
+use crate::process::is_in_image;
 
 /// The default of `cluster.shutdown_delay`. A load balancer that checks every second or two notices within it.
 const SHUTDOWN_DELAY: Duration = Duration::from_secs(5);
 /// A node whose readiness was not checked for this long has no load balancer to warn.
 const CHECK_WINDOW: Duration = Duration::from_secs(60);
 /// How long a peer's response counts. A round of heartbeats takes 5 s while another peer hangs, and one may be missed.
-const RESPONSE_VALIDITY: Duration = Duration::from_secs(15);
+pub(crate) const RESPONSE_VALIDITY: Duration = Duration::from_secs(15);
 
 /// Where this process is between its start and its end.
 pub struct Lifecycle {
@@ -34,23 +32,25 @@ pub struct Lifecycle {
     waiting_for: Mutex<Option<&'static str>>,
     is_stopping: AtomicBool,
     last_readiness_check: Mutex<Option<Instant>>,
-    pub stop_check: StopCheck,
 }
 
 impl Lifecycle {
-    pub fn new(settings: &Settings, folder: Option<&Path>, store: Arc<Store>) -> Lifecycle {
+    pub fn new(store: Arc<Store>) -> Lifecycle {
         Lifecycle {
             store,
             waiting_for: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             last_readiness_check: Mutex::default(),
-            stop_check: StopCheck::new(settings, folder),
         }
     }
 
     /// Why a restarted member is not ready yet.
     pub fn waiting_for(&self) -> Option<&'static str> {
         *self.waiting_for.lock()
+    }
+
+    pub fn set_waiting_for(&self, reason: Option<&'static str>) {
+        *self.waiting_for.lock() = reason;
     }
 
     pub fn is_stopping(&self) -> bool {

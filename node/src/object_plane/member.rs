@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -31,14 +30,14 @@ use crate::clock::Timekeeper;
 use crate::config::data;
 use crate::config::roles::Role;
 use crate::config::settings::{ClusterSettings, Settings};
+use crate::mirror::{self, Mirror, member_files};
+use crate::object_plane::assignments;
 use crate::object_plane::last_copy::Departure;
 use crate::object_plane::remote::{self, Remotes};
 use crate::object_plane::shared::Shared;
 use crate::object_plane::verify::key::MemberKey;
-use crate::object_plane::witness::Witness;
-use crate::object_plane::{assignments, placement};
-use crate::recovery::member_files;
-use crate::recovery::mirror::{self, Mirror};
+use crate::placement;
+use crate::witness::Witness;
 
 /// Between two looks at this node's certificate.
 const RENEWAL: Duration = Duration::from_secs(5);
@@ -526,9 +525,4 @@ impl Serving {
             }
         }
     }
-}
-
-/// The map in a member's folder, as it was stored last.
-pub fn stored_map(folder: &Path, node: &str) -> Result<Arc<ClusterMap>> {
-    Ok(Home::new(folder).open(node)?.stored.register().map().clone())
 }

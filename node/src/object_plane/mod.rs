@@ -10,14 +10,10 @@ pub mod last_copy;
 pub(crate) mod losses;
 pub mod member;
 pub mod open;
-pub mod placement;
-pub(crate) mod proxy;
 pub mod readiness;
-pub mod reload;
 pub(crate) mod remote;
 pub mod remote_stores;
 pub mod ring_files;
-pub mod root_key;
 pub mod shared;
 pub mod standalone;
 pub(crate) mod standalone_rings;
@@ -25,4 +21,6 @@ mod template;
 pub(crate) mod users;
 pub mod verify;
 pub mod webhooks;
-pub mod witness;
+
+/// No user's: clients reach no account that begins with a dot.
+pub const ACCOUNT: &str = ".kodiak";

@@ -14,12 +14,12 @@ use kodiak_storage_node::{FailedDevice, Node};
 
 use crate::clock::Timekeeper;
 use crate::config::settings::Settings;
+use crate::mirror::Mirror;
 use crate::object_plane::member::{Enlisted, Machine};
-use crate::object_plane::placement::{key, key_bytes, placement};
 use crate::object_plane::readiness::Probe;
-use crate::object_plane::witness::Witness;
 use crate::object_plane::{fenced, standalone, standalone_rings, verify};
-use crate::recovery::mirror::Mirror;
+use crate::placement::{key, key_bytes, placement};
+use crate::witness::Witness;
 
 /// Number of the clock of a store that is no member of a cluster.
 pub const CLOCK: u32 = 1;

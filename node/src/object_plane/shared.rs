@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::template::Template;
 use crate::config::layers::inherited::Overridden;
+use crate::config::ports::port_or_free;
 use crate::config::settings::Settings;
 use crate::config::{data, key_file};
-use crate::control_plane::descriptor::port_or_free;
 
 /// Precedes the [`Template`] in hex digits, on the last line.
 const TEMPLATE: &str = "\n#join ";

@@ -5,19 +5,20 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kodiak_cluster::disk::{DiskError, Disks, IDENTITY, Slot};
-use kodiak_cluster::{ClusterId, DiskId, Home};
+use kodiak_cluster::{DiskId, Home};
 use kodiak_proxy::store::Placement;
 use kodiak_ring::Ring;
 use kodiak_storage_api::Clock;
 use kodiak_storage_node::FailedDevice;
-use sha2::{Digest, Sha256};
 
 use crate::config::data;
+use crate::config::data::OPENRC;
 use crate::config::settings::Settings;
-use crate::control_plane::identity::OPENRC;
+use crate::mirror;
 use crate::object_plane::last_copy::{Departure, FORCE};
-use crate::object_plane::{assignments, member, open, placement, ring_files, verify};
-use crate::recovery::mirror;
+use crate::object_plane::{assignments, member, open, ring_files, verify};
+use crate::placement;
+use crate::placement::device_list;
 
 /// The configured devices, and the list of which disk belongs in each.
 struct Devices {
@@ -65,17 +66,6 @@ impl Devices {
     }
 }
 
-/// The store's ID and the file that lists its disks.
-pub fn device_list(settings: &Settings) -> Result<(ClusterId, PathBuf)> {
-    // Data is meaningless under another placement key, so the key identifies the store.
-    let digest = Sha256::new_with_prefix("kodiak store id").chain_update(placement::key_bytes(settings)?);
-    let store = ClusterId(digest.finalize()[..16].try_into()?);
-    Ok((
-        store,
-        settings.cluster.placement_key.with_file_name(format!("devices-{}.json", hex::encode(&store.0[..4]))),
-    ))
-}
-
 /// Whether the list of disks is absent. The operator deletes it to accept a disk that was restored from a backup.
 pub fn is_list_deleted(settings: &Settings) -> Result<bool> {
     let (_, list) = device_list(settings)?;
@@ -87,7 +77,7 @@ pub fn disks(settings: &Settings) -> Result<Disks> {
     let (Some(home), node) = (&settings.cluster.folder, &settings.cluster.node) else {
         return Ok(Devices::load(settings)?.disks);
     };
-    Ok(Home::new(home).disks(member::stored_map(home, node)?.cluster, node)?)
+    Ok(Home::new(home).disks(placement::stored_map(home, node)?.cluster, node)?)
 }
 
 /// Whether the file can be replaced. `kodiak run` may read its configuration from a read-only folder.

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::key_file;
 use crate::config::layers::inherited::{Overridden, has_own_root_key};
+use crate::config::ports::place_on_member;
 use crate::config::settings::{AdminKeySettings, ForwardingSettings, ProxySettings, Settings};
-use crate::control_plane::descriptor::{SERVICES, member_address};
-use crate::control_plane::volume;
+use crate::config::shared_volumes::cluster_wide;
 
 /// It holds secrets. Unknown keys at this level are ignored, so that a later release can add some.
 #[derive(Serialize, Deserialize)]
@@ -66,7 +66,7 @@ impl Template {
             checkpoint: settings.checkpoint.clone(),
             image: settings.image.clone().map(|own| kodiak_image::Settings { nbd: None, ..own }),
             image_catalogue: settings.image_catalogue.clone(),
-            volume: settings.volume.as_ref().map(volume::cluster_wide),
+            volume: settings.volume.as_ref().map(cluster_wide),
             volume_storage_policy: settings.volume_storage_policy.clone(),
             dashboard: settings.dashboard.clone(),
             sso: settings.sso.clone(),
@@ -187,12 +187,7 @@ impl Template {
         settings.volume_storage_policy = plane.volume_storage_policy;
         let host = settings.cluster.node.clone();
         settings.volume = plane.volume.map(|shared| kodiak_volume::Settings { host, ..shared });
-        for service in SERVICES {
-            let Some(theirs) = service.address(settings) else { continue };
-            let port = Some(theirs.listen.port()).filter(|port| *port != 0).unwrap_or(service.port);
-            let listen = member_address(settings.proxy.listen, port);
-            (service.set_listen)(settings, listen);
-        }
+        place_on_member(settings);
         Ok(())
     }
 }

@@ -9,8 +9,8 @@ use kodiak_auth::{AuthError, Authenticator, Credential, Login, Member, Principal
 use kodiak_service::Error;
 use kodiak_service::context::{Asker, Named, Owned, Scope, Verifier};
 
-use super::root_key::RootKey;
 use crate::config::settings::{RoleSettings, Settings};
+use crate::root_key::RootKey;
 
 /// Names are unique in this domain, so access lists may have them.
 const DEFAULT_DOMAIN: &str = "default";

@@ -12,12 +12,11 @@ use toml_edit::visit_mut::VisitMut;
 use toml_edit::{DocumentMut, Formatted, value};
 
 use super::cipher;
-use crate::config::data::{self, CONFIG, IDENTITY_KEY, PLACEMENT_KEY};
+use crate::config::data::{self, CONFIG, IDENTITY_KEY, OPENRC, PLACEMENT_KEY};
 use crate::config::endpoints::shell_word;
 use crate::config::layers::{Layers, RECOVERED};
 use crate::config::settings::Settings;
-use crate::control_plane::identity::OPENRC;
-use crate::object_plane::root_key;
+use crate::root_key;
 
 /// Holds the fingerprint of the last kit.
 const RECEIPT: &str = "recovery-kit.sha256";
@@ -148,7 +147,7 @@ pub fn fingerprint(folder: &Path, settings: &Settings) -> Result<String> {
         storage.remove("devices");
     }
     // A container's addresses change at every start.
-    if crate::bootstrap::is_in_image()
+    if crate::process::is_in_image()
         && settings.cluster.folder.is_some()
         && let Some(cluster) = table.get_mut("cluster").and_then(toml::Value::as_table_mut)
     {

@@ -6,6 +6,4 @@
 mod cipher;
 pub mod kit;
 pub mod lost_disks;
-pub(crate) mod member_files;
-pub mod mirror;
 pub mod restore;

@@ -8,10 +8,10 @@ use kodiak_cluster::disk::{IDENTITY, Identity};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Table, value};
 
 use super::kit::{HOME, Kit};
-use super::mirror::{NodeState, disk_list};
 use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
 use crate::config::layers::{FOLDERS, RECOVERED};
 use crate::config::settings::Settings;
+use crate::mirror::{NodeState, disk_list};
 use crate::object_plane::devices::probe;
 use crate::object_plane::standalone;
 use crate::output::{complain, say};

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::{Client, Report, State, Totals, printable};
+use super::{Client, Report, State, Totals};
 use crate::output::{complain, with_causes};
 use crate::progress::Progress;
+use crate::text::printable;
 
 /// How long the server may be away, as for a restart.
 const MAX_OUTAGE: Duration = Duration::from_secs(600);

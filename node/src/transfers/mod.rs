@@ -6,12 +6,13 @@ mod report;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use hyper::Method;
-pub use report::{Kind, Problem, Report, State, Totals, age, printable};
+pub use report::{Kind, Problem, Report, State, Totals};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::output::say;
 use crate::s3_client::Target;
+use crate::text::printable;
 
 /// The options that all of these commands share.
 #[derive(Args, Debug)]

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 
-use crate::layout::count;
+use crate::text::{age, count, printable};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -103,15 +103,6 @@ pub struct Report {
     pub oldest_seconds: u64,
     failed: u64,
     pub failures: Vec<Problem>,
-}
-
-/// Escapes control characters, which a name or a remote's message could use to drive the terminal.
-pub fn printable(text: &str) -> String {
-    text.chars().map(|it| if it.is_control() { it.escape_default().to_string() } else { it.into() }).collect()
-}
-
-pub fn age(seconds: u64) -> impl fmt::Display {
-    humantime::format_duration(Duration::from_secs(seconds))
 }
 
 impl Report {

@@ -13,6 +13,7 @@ mod histories;
 mod index_power;
 mod linearizable;
 mod manifest;
+mod node_layers;
 mod policies;
 mod queue;
 mod reaper;

@@ -1,7 +1,6 @@
 //! The table of who may import whom, and the licences of what we link, held by `cargo metadata`.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
@@ -103,27 +102,6 @@ fn crates_import_only_what_they_may() -> Result<()> {
             .collect();
         assert!(ours.iter().all(|used| allowed.contains(used)), "{name} imports {ours:?}");
     }
-    Ok(())
-}
-
-#[test]
-fn the_configuration_is_the_bottom_layer_of_the_node_crate() -> Result<()> {
-    let mut pending = vec![PathBuf::from("../node/src/config")];
-    let mut imported = BTreeSet::new();
-    while let Some(path) = pending.pop() {
-        if path.is_dir() {
-            for entry in std::fs::read_dir(path)? {
-                pending.push(entry?.path());
-            }
-            continue;
-        }
-        let source = std::fs::read_to_string(path)?;
-        for rest in source.split("crate::").skip(1) {
-            imported
-                .insert(rest.chars().take_while(|it| it.is_alphanumeric() || *it == '_').collect::<String>());
-        }
-    }
-    assert_eq!(Vec::from_iter(imported), ["config", "output"]);
     Ok(())
 }
 

@@ -161,7 +161,7 @@ fn every_command_has_a_sentence() {
         "kodiak/src/commands/identity.rs",
         "kodiak/src/commands/queue.rs",
         "node/src/audit.rs",
-        "node/src/local/server.rs",
+        "node/src/local_server.rs",
         "proxy/src/s3/audit.rs",
     ];
     let transfers = section("proxy/src/s3/transfer/admin.rs", "const CHANGES", "\n];");

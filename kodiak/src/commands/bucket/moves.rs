@@ -6,12 +6,11 @@ use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::Args;
 use kodiak_node::config::{data, running};
-use kodiak_node::layout::count;
 use kodiak_node::local::NOT_RUNNING;
 use kodiak_node::moves::{Client, progress};
 use kodiak_node::output::{complain, say};
 use kodiak_node::s3_client::{TIMEOUT, Target};
-use kodiak_node::transfers::printable;
+use kodiak_node::text::{count, printable};
 use kodiak_proxy::store::{Amount, MovePlan, MoveReport};
 
 use crate::commands::cluster::{MoveNeeds, prepare_move};

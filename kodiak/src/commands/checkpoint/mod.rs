@@ -10,11 +10,10 @@ use clap::{Args, Subcommand};
 use kodiak_node::checkpoint::remote::{Head, Remote, Series, VERSIONED};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::layout::count;
 use kodiak_node::local::{self, Request};
 use kodiak_node::operator;
 use kodiak_node::output::{complain, say};
-use kodiak_node::transfers::printable;
+use kodiak_node::text::{count, printable};
 
 /// See `kodiak checkpoint --help`.
 #[derive(Subcommand, Debug)]

@@ -15,7 +15,7 @@ use kodiak_node::config::roles::Role;
 use kodiak_node::config::settings::units;
 use kodiak_node::layout::initial::StorageOptions;
 use kodiak_node::output::say;
-use kodiak_node::transfers::printable;
+use kodiak_node::text::printable;
 use kodiak_node::{first_start, operator};
 use kodiak_service::db::check_url;
 

@@ -20,9 +20,10 @@ use kodiak_cluster::map::check_name;
 use kodiak_cluster::{ClusterId, ClusterMap, Home, KeyDigest, Member, MemberDevice, MemberState};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::{Settings, units};
-use kodiak_node::control_plane::volume;
+use kodiak_node::config::shared_volumes::missing_shared_backend;
 use kodiak_node::object_plane::{member, standalone};
 use kodiak_node::output::{complain, say};
+use kodiak_node::placement;
 
 use super::FOLDER;
 pub(super) use rings::Rings;
@@ -92,7 +93,7 @@ pub fn run(arguments: Convert) -> Result<()> {
         arguments.node,
         map.cluster
     );
-    if let Some(name) = volume::missing_shared_backend(&settings) {
+    if let Some(name) = missing_shared_backend(&settings) {
         say!(
             "New volumes are stored in the object store (backend {name}) unless their type selects another backend."
         );
@@ -138,7 +139,7 @@ fn create_cluster(
 /// Accepts a repetition of the command, whose first run may have been killed after the commit point.
 fn confirm(arguments: &Convert, settings: &Settings, home: &Path) -> Result<()> {
     let node = &settings.cluster.node;
-    let map = member::stored_map(home, node)?;
+    let map = placement::stored_map(home, node)?;
     let is_same = *node == arguments.node
         && settings.cluster.listen == Some(arguments.cluster_listen)
         && arguments.listen.is_none_or(|listen| listen == settings.proxy.listen)

@@ -9,10 +9,10 @@ use clap::Args;
 use kodiak_cluster::message::NodeStatus;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::health::dispersion::{Assessment, Found, assess, wanted};
-use kodiak_node::object_plane::placement;
+use kodiak_node::dispersion::{Assessment, Found, assess, wanted};
 use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
+use kodiak_node::placement;
 use kodiak_node::report::Losses;
 use serde::Serialize;
 use serde_json::json;
@@ -181,7 +181,7 @@ fn describe(ring: &Assessment) -> String {
         "{:24} {} partitions, {} each: {} complete{missing}",
         ring.ring,
         ring.partitions,
-        kodiak_node::layout::count(ring.replicas, "replica"),
+        kodiak_node::text::count(ring.replicas, "replica"),
         ring.missing[0]
     );
     for (count, what) in [

@@ -14,6 +14,7 @@ use kodiak_cluster::{
 use kodiak_node::config::settings::Settings;
 use kodiak_node::config::{data, key_file};
 use kodiak_node::control_plane::descriptor::{NewService, SERVICES};
+use kodiak_node::disks;
 use kodiak_node::layout;
 use kodiak_node::object_plane::member;
 use kodiak_node::object_plane::shared::SharedIdentity;
@@ -146,7 +147,7 @@ fn create(arguments: Init) -> Result<()> {
     let shown = folder.display();
     say!("Created cluster {cluster} with node {node} and {} devices in {shown}.", slots.len());
     say!("{}", layout::of_new_store(&Settings::load(&folder.join(data::CONFIG))?)?);
-    layout::disks::warn_if_shared(&slots);
+    disks::warn_if_shared(&slots);
     say!("{services}");
     Ok(())
 }

@@ -10,7 +10,6 @@ use kodiak_auth::Secret;
 use kodiak_cluster::map::check_name;
 use kodiak_cluster::message::{CallError, Welcome};
 use kodiak_cluster::{Change, Credentials, Home, JoinToken, NodeKey, Request, Response, call, message, tls};
-use kodiak_node::classes::review::new_devices;
 use kodiak_node::config::layers::inherited;
 use kodiak_node::config::roles::{Role, Roles};
 use kodiak_node::config::settings::Settings;
@@ -18,6 +17,7 @@ use kodiak_node::config::{data, key_file};
 use kodiak_node::object_plane::shared::Shared;
 use kodiak_node::operator;
 use kodiak_node::output::say;
+use kodiak_node::review::new_devices;
 
 use super::{FOLDER, MachineArguments};
 
@@ -180,7 +180,7 @@ fn join(arguments: Join) -> Result<Roles> {
     notes.extend(inherited::write(&folder, &local, &settings, &overridden)?);
     drop(lock);
     say!("{node} is a member of cluster {}, map {}.", map.cluster, map.epoch);
-    kodiak_node::layout::disks::warn_if_shared(&machine.slots());
+    kodiak_node::disks::warn_if_shared(&machine.slots());
     for note in notes {
         say!("{note}");
     }

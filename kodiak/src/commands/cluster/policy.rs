@@ -187,10 +187,10 @@ fn describe(map: &Listing, index: usize) -> Result<String> {
     let policy = &map.policies[index];
     let kept = match policy.protection {
         Protection::Replicated if replicas(policy)? < usize::from(policy.replicas) => {
-            let current = kodiak_node::layout::count(replicas(policy)?, "replica");
+            let current = kodiak_node::text::count(replicas(policy)?, "replica");
             format!("{current} ({} once there are enough devices)", policy.replicas)
         }
-        Protection::Replicated => kodiak_node::layout::count(policy.replicas.into(), "replica"),
+        Protection::Replicated => kodiak_node::text::count(policy.replicas.into(), "replica"),
         Protection::Erasure(code) => format!("erasure code {code}"),
     };
     let mark = match marks(map, index) {

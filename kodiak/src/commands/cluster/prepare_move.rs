@@ -5,12 +5,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use kodiak_node::classes::review::Review;
-use kodiak_node::classes::review::raise::{Raise, moved_bytes};
-use kodiak_node::layout::count;
 use kodiak_node::local::{self, Contents, Request};
 use kodiak_node::output::complain;
 use kodiak_node::progress::Progress;
+use kodiak_node::review::Review;
+use kodiak_node::review::raise::{Raise, moved_bytes};
+use kodiak_node::text::count;
 use kodiak_storage_api::{Placement, Policy, PolicyIndex, Protection, Tolerance};
 
 use super::{records, replicas};

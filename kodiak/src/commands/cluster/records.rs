@@ -4,12 +4,12 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use kodiak_cluster::change::RecordCount;
-use kodiak_node::classes::review::Review;
-use kodiak_node::classes::review::raise::Raise;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::local::DeviceChange;
 use kodiak_node::operator::Operator;
+use kodiak_node::review::Review;
+use kodiak_node::review::raise::Raise;
 use kodiak_node::{health, local};
 use kodiak_storage_api::{Placement, Policy, PolicyIndex};
 

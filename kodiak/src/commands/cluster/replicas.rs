@@ -7,13 +7,13 @@ use clap::Args;
 use kodiak_cluster::change::{RecordCount, ReplicaCount};
 use kodiak_cluster::message::CallError;
 use kodiak_cluster::{ClusterMap, Home, Peer, Response, TlsPeers};
-use kodiak_node::classes::review::Review;
-use kodiak_node::classes::review::raise::Raise;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::local::DeviceChange;
 use kodiak_node::operator::{self, Operator};
 use kodiak_node::output::say;
+use kodiak_node::review::Review;
+use kodiak_node::review::raise::Raise;
 use kodiak_storage_api::{PolicyIndex, Protection};
 
 use super::{protect, records};
@@ -113,7 +113,7 @@ pub(super) fn set(folder: &Path, count: ReplicaCount) -> Result<()> {
     for (name, file, wanted) in map.rings() {
         match file.ring()?.replicas() {
             current if current < usize::from(wanted) => say!("  {name} ring: {current} -> {wanted} replicas"),
-            current => say!("  {name} ring: {}", kodiak_node::layout::count(current, "replica")),
+            current => say!("  {name} ring: {}", kodiak_node::text::count(current, "replica")),
         }
     }
     if let Some(note) = shortage(map, usize::from(count.replicas)) {
@@ -160,7 +160,7 @@ fn shortage(map: &ClusterMap, replicas: usize) -> Option<String> {
     } else if !waiting.is_empty() {
         Some(format!("The new replicas wait for {waiting}. Run `kodiak up -d` there."))
     } else if devices < replicas {
-        let replicas = kodiak_node::layout::count(devices, "replica");
+        let replicas = kodiak_node::text::count(devices, "replica");
         Some(format!("The rings stop at {replicas}, one per device, until more devices are added."))
     } else {
         Some(format!("Some replicas share a node until the cluster has {replicas} nodes. It has {nodes}."))

@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kodiak_node::config::running;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::health::dispersion::partitions_without_quorum;
+use kodiak_node::dispersion::partitions_without_quorum;
 use kodiak_node::object_plane::readiness::{DeviceHealth, Readiness};
-use kodiak_node::object_plane::{placement, standalone};
+use kodiak_node::object_plane::standalone;
+use kodiak_node::placement;
 use kodiak_node::{https, operator};
 use kodiak_storage_node::DeviceSettings;
 use serde_json::{Value, json};
@@ -32,7 +33,7 @@ pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Va
     let ring = &placement.objects.first().context("no object ring")?.ring;
     text += &format!(
         "\n{}, {} partitions",
-        kodiak_node::layout::count(ring.replicas(), "replica"),
+        kodiak_node::text::count(ring.replicas(), "replica"),
         ring.partitions()
     );
     let metrics = running.as_ref().and_then(|endpoints| endpoints.metrics.as_deref());

@@ -9,10 +9,10 @@ use kodiak_cluster::message::NodeStatus;
 use kodiak_cluster::{ClusterMap, Member, MemberState, change};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::health::dispersion::partitions_without_quorum;
-use kodiak_node::object_plane::placement;
+use kodiak_node::dispersion::partitions_without_quorum;
 use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
+use kodiak_node::placement;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
 
@@ -98,7 +98,7 @@ fn cluster(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value
         text += &format!(
             "\n{name} ring: {} of {}, {} partitions, balance {:.2}%, dispersion {:.2}%",
             ring.replicas(),
-            kodiak_node::layout::count(wanted.into(), "replica"),
+            kodiak_node::text::count(wanted.into(), "replica"),
             ring.partitions(),
             ring.balance(),
             dispersion.percent()

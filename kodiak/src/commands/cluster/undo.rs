@@ -7,7 +7,7 @@ use clap::Args;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::local;
-use kodiak_node::object_plane::devices::DeviceChange;
+use kodiak_node::local::DeviceChange;
 use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
 

@@ -7,8 +7,8 @@ use clap::Args;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::local::{self, Request};
-use kodiak_node::object_plane::reload::Changes;
 use kodiak_node::output::{complain, say};
+use kodiak_node::reload::Changes;
 use serde_json::json;
 
 /// The options of both.

@@ -6,8 +6,9 @@ use anyhow::{Context, Result, ensure};
 use kodiak_cluster::Home;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::object_plane::{member, placement, standalone, verify};
-use kodiak_node::recovery::mirror;
+use kodiak_node::mirror;
+use kodiak_node::object_plane::{member, standalone, verify};
+use kodiak_node::placement;
 use kodiak_proxy::store::Placement;
 use kodiak_storage_node::FailedDevice;
 
@@ -98,7 +99,7 @@ fn unavailable_disks(settings: &Settings) -> Result<Vec<FailedDevice>> {
     let (Some(folder), node) = (&settings.cluster.folder, &settings.cluster.node) else {
         return standalone::verify_devices(settings);
     };
-    let map = member::stored_map(folder, node)?;
+    let map = placement::stored_map(folder, node)?;
     map.member(node).with_context(|| format!("{node} is no longer a cluster member"))?;
     let disks = Home::new(folder).disks(map.cluster, node)?;
     mirror::check_replacements(settings, &disks, &data::slots(settings))?;

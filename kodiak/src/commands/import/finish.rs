@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use clap::Args;
 use kodiak_node::output::{complain, with_causes};
-use kodiak_node::transfers::{Client, Kind, Report, State, printable};
+use kodiak_node::text::printable;
+use kodiak_node::transfers::{Client, Kind, Report, State};
 use serde_json::json;
 
 /// See `kodiak import finish --help`.

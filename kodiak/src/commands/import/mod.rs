@@ -12,7 +12,8 @@ mod xl_meta;
 
 use anyhow::{Result, ensure};
 use clap::Subcommand;
-use kodiak_node::transfers::{Client, Kind, Report, State, printable};
+use kodiak_node::text::printable;
+use kodiak_node::transfers::{Client, Kind, Report, State};
 
 const REMEDY: &str = "Fix the cause and run `kodiak import start` again. If `finish` lists only keys that you can give up, add --force";
 

@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use kodiak_node::output::{complain, say, with_causes};
-use kodiak_node::transfers::{Client, Problem, Totals, printable};
+use kodiak_node::text::printable;
+use kodiak_node::transfers::{Client, Problem, Totals};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

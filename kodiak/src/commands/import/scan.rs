@@ -6,9 +6,9 @@ use std::time::Instant;
 
 use anyhow::{Result, anyhow, ensure};
 use clap::Args;
-use kodiak_node::layout::count;
 use kodiak_node::output::{complain, say, with_causes};
-use kodiak_node::transfers::{Client, Kind, printable};
+use kodiak_node::text::{count, printable};
+use kodiak_node::transfers::{Client, Kind};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

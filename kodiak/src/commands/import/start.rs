@@ -4,7 +4,8 @@ use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::Args;
 use kodiak_node::output::{complain, with_causes};
-use kodiak_node::transfers::{Client, Kind, Report, State, printable};
+use kodiak_node::text::printable;
+use kodiak_node::transfers::{Client, Kind, Report, State};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kodiak_node::transfers::printable;
+use kodiak_node::text::printable;
 
 #[derive(Default)]
 pub(super) struct Warnings {

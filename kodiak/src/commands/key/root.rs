@@ -6,9 +6,9 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::local::{self, Request};
-use kodiak_node::object_plane::root_key::{Order, Summary};
+use kodiak_node::local::{self, Order, Request};
 use kodiak_node::output::say;
+use kodiak_node::root_key::Summary;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use anyhow::{Context, Result, ensure};
 use kodiak_launch::{Action, Cloud, Protection, Server, ServerDisk, Volume};
 use kodiak_node::output::complain;
-use kodiak_node::transfers::printable;
+use kodiak_node::text::printable;
 use serde_json::json;
 
 use super::view::{is_snapshot, minute, summary, survival, volume_label};

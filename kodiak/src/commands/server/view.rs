@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use anyhow::Result;
 use kodiak_launch::{Protection, RestorePoint, Server, ServerDisk, Survives};
 use kodiak_node::output::raw_line;
-use kodiak_node::transfers::printable;
+use kodiak_node::text::printable;
 use serde_json::{Value, json};
 
 use super::Options;

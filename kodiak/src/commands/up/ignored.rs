@@ -11,7 +11,7 @@ use kodiak_node::config::endpoints::{Endpoints, shell_word};
 use kodiak_node::config::roles::Role;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::control_plane::descriptor::SERVICES;
-use kodiak_node::object_plane::placement;
+use kodiak_node::placement;
 use kodiak_storage_api::{Placement, Protection};
 
 use super::Up;

@@ -15,8 +15,8 @@ use tokio::fs::{File, read_to_string, remove_file};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::MissedTickBehavior;
 
-use super::changes::{ChangeLog, Position};
 use super::{Backups, beside, vault};
+use crate::change_log::{ChangeLog, Position};
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
 

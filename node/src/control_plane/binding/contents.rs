@@ -7,7 +7,7 @@ use kodiak_service::values;
 use kodiak_service::vault::Vault;
 
 use crate::config::settings::Settings;
-use crate::object_plane::placement::CURE;
+use crate::placement::CURE;
 
 /// What a database says about its owner.
 pub(super) struct Contents {

@@ -12,9 +12,10 @@ use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::config::data;
+use crate::config::data::OPENRC;
 use crate::config::settings::Settings;
 use crate::control_plane::objects::Inside;
-use crate::control_plane::{backup, control, identity, migration};
+use crate::control_plane::{backup, control, migration};
 
 const CONTAINER: &str = "database";
 /// Its content is the ID.
@@ -156,7 +157,7 @@ fn path(settings: &Settings) -> PathBuf {
 /// Whether files on this node show that it has had a database other than the configured one.
 pub(super) fn has_local_traces(settings: &Settings) -> bool {
     let database = &settings.database;
-    settings.cluster.placement_key.with_file_name(identity::OPENRC).exists()
+    settings.cluster.placement_key.with_file_name(OPENRC).exists()
         || migration::retired_file(settings).exists()
         || (database.url.is_some() && database.file.exists())
 }

@@ -7,7 +7,7 @@ use kodiak_service::clock::Timestamp;
 
 use crate::config::settings::Settings;
 use crate::control_plane::migration;
-use crate::object_plane::placement::CURE;
+use crate::placement::CURE;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Refusal {

@@ -8,8 +8,9 @@ use serde::Serialize;
 
 use super::{Count, Space, Summary};
 use crate::classes;
+use crate::finding::Code;
+use crate::health::Node;
 use crate::health::margin::{self, Margins};
-use crate::health::{Code, Node};
 
 /// The devices of one class.
 #[derive(Serialize)]

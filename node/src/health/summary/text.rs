@@ -3,12 +3,11 @@
 use std::fmt;
 
 use bytesize::ByteSize;
-use kodiak_dashboard::status::Assessment;
 
 use super::{Class, Count, Health, Repair, Space, Summary, used_percent};
 use crate::health::margin::{Margin, Margins};
 use crate::health::{Transfers, moves};
-use crate::layout::count;
+use crate::text::count;
 
 /// Further findings are only in the JSON.
 const MAX_FINDINGS: usize = 10;
@@ -76,7 +75,7 @@ impl fmt::Display for Repair {
 
 impl Summary {
     /// The labelled lines that both the command and the dashboard show.
-    fn lines(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn lines(&self) -> Vec<(&'static str, String)> {
         let Summary { health, nodes, devices, may_fail, space, repair, objects, .. } = self;
         let verdict = match (health, self.unavailable_partitions) {
             (Health::Unprotected, _) => {
@@ -112,20 +111,6 @@ impl Summary {
         lines.extend(self.transfers.iter().flat_map(Transfers::lines));
         lines.extend(self.checkpoint.iter().map(|it| ("Off-site", it.line())));
         lines
-    }
-}
-
-impl From<&Summary> for Assessment {
-    fn from(summary: &Summary) -> Assessment {
-        let mut assessment = Assessment::default();
-        assessment.health = summary.health.to_string();
-        assessment.lines =
-            summary.lines().into_iter().map(|(label, text)| (label.to_owned(), text)).collect();
-        assessment.advice.clone_from(&summary.advice);
-        assessment.findings = summary.findings.iter().cloned().map(Into::into).collect();
-        assessment.disks.clone_from(&summary.disks);
-        assessment.traffic.clone_from(&summary.traffic);
-        assessment
     }
 }
 

@@ -31,25 +31,21 @@ impl Devices<'_> {
             return Ok(());
         }
         let rings = current.with(|settings| Ok(ring_digest(settings))).await?;
-        ensure!(rings == self.sources.inventory.lock().rings, "the ring files have changed");
+        ensure!(rings == self.inventory.lock().rings, "the ring files have changed");
         self.step(current).await.map(drop)
     }
 
     async fn step(&self, current: &mut Current) -> Result<usize> {
         // Read once: a device that stalled or recovered between two readings could pass for complete.
-        let full = self.sources.node.stalled_devices();
-        let is_filling = self
-            .sources
-            .node
-            .status()
-            .iter()
-            .any(|it| it.failed || it.missing > 0 && !full.contains(&it.name));
+        let full = self.node.stalled_devices();
+        let is_filling =
+            self.node.status().iter().any(|it| it.failed || it.missing > 0 && !full.contains(&it.name));
         let first_full = full.first().cloned();
         if is_filling || self.edit_rings(current, move |_, file| file.step(&full)).await? {
             return Ok((self.backfilling()? + current.outside_class()).max(1));
         }
         if let Some(name) = first_full {
-            bail!(self.sources.inventory.lock().stalled_error(&name));
+            bail!(self.inventory.lock().stalled_error(&name));
         }
         ensure!(
             current.outside_class() == 0,

@@ -16,56 +16,31 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
-use kodiak_cluster::change::{ClassChange, RecordCount, ReplicaCount};
 use kodiak_cluster::disk::Slot;
-use kodiak_cluster::{ClusterMap, MemberDevice, NewPolicy};
+use kodiak_cluster::{ClusterMap, MemberDevice, Membership};
 use kodiak_proxy::store::{Placement, Store};
 use kodiak_storage_api::StorageNode;
 use kodiak_storage_api::remote::Gate;
-use kodiak_storage_node::{DeviceSettings, FailedDevice};
-use serde::{Deserialize, Serialize};
+use kodiak_storage_node::{DeviceSettings, FailedDevice, Node};
 use tokio::sync::Mutex;
 
 use super::last_copy::{Departure, FORCE};
 use super::member::{self, Serving};
-use super::placement::placement;
 use super::ring_files::{self, RingFile};
 use super::{assignments, fenced, standalone};
 use crate::classes::proposed;
 use crate::config::data;
-use crate::config::roles::Role;
+use crate::config::roles::{Role, Roles};
 use crate::config::running::ring_digest;
 use crate::config::settings::Settings;
-use crate::layout::disks::nearest_existing;
-use crate::layout::indexes::IndexFileSystems;
-use crate::layout::pools::file_system_of;
-use crate::metrics::Sources;
-use crate::recovery::mirror::Mirror;
+use crate::disks::indexes::IndexFileSystems;
+use crate::disks::nearest_existing;
+use crate::disks::pools::file_system_of;
+use crate::local::DeviceChange;
+use crate::mirror::Mirror;
+use crate::placement::placement;
+use crate::witness::Witness;
 use undo::LastStep;
-
-/// A request of `kodiak device`, or one that changes the rings of a standalone node.
-#[derive(Serialize, Deserialize)]
-pub enum DeviceChange {
-    Add(DeviceSettings),
-    /// Puts an empty disk in the place of a failed one.
-    Replace {
-        device: DeviceSettings,
-        force: bool,
-    },
-    /// On a member, the cluster map has dropped the device already.
-    Remove {
-        name: String,
-        force: bool,
-    },
-    /// Lets a rolled-back device vote without a backfill.
-    Accept(String),
-    AddPolicy(NewPolicy),
-    SetReplicas(ReplicaCount),
-    SetClasses(ClassChange),
-    RaiseRecords(RecordCount),
-    /// Takes back the unfinished step of a raise or a drain.
-    Undo,
-}
 
 /// What reports need to know of the devices, without touching a disk.
 #[derive(Default)]
@@ -124,7 +99,11 @@ fn object_rings(settings: &Settings) -> Vec<(String, PathBuf)> {
 
 /// The devices of this process.
 pub struct Devices<'a> {
-    pub sources: &'a Sources,
+    pub node: &'a Arc<Node>,
+    pub inventory: &'a parking_lot::Mutex<Inventory>,
+    pub roles: &'a Roles,
+    pub witness: &'a Arc<Witness>,
+    pub membership: Option<&'a Arc<Membership>>,
     pub store: &'a Store,
     pub member: Option<&'a Serving>,
     pub gate: &'a Arc<Gate>,
@@ -210,13 +189,13 @@ impl Devices<'_> {
         let current = &mut *self.current.lock().await;
         let rings = current.with(|settings| Ok(ring_digest(settings))).await?;
         ensure!(
-            rings == self.sources.inventory.lock().rings,
+            rings == self.inventory.lock().rings,
             "the ring files have changed. Restart the node to apply them first"
         );
         if let DeviceChange::Add(DeviceSettings { path, .. })
         | DeviceChange::Replace { device: DeviceSettings { path, .. }, .. } = &change
         {
-            let is_hung = self.sources.node.hung_folders().iter().any(|hung| {
+            let is_hung = self.node.hung_folders().iter().any(|hung| {
                 hung == path || crate::config::data::resolve(hung) == crate::config::data::resolve(path)
             });
             ensure!(
@@ -241,13 +220,10 @@ impl Devices<'_> {
     }
 
     async fn add(&self, current: &mut Current, folder: PathBuf, device: DeviceSettings) -> Result<usize> {
-        ensure!(
-            self.sources.roles.has(Role::Storage),
-            "this node runs without the storage role. Restart it first"
-        );
+        ensure!(self.roles.has(Role::Storage), "this node runs without the storage role. Restart it first");
         let (new, name) = (slot(&device), &device.name);
         let is_open = current.with(move |settings| configuration::contains(settings, &new)).await?;
-        ensure!(is_open || self.sources.node.device(name).is_none(), "device {name} is still being removed");
+        ensure!(is_open || self.node.device(name).is_none(), "device {name} is still being removed");
         if self.member.is_none()
             && let waiting @ 1.. = self.backfilling()?
         {
@@ -284,15 +260,15 @@ impl Devices<'_> {
 
     async fn accept(&self, name: String) -> Result<()> {
         ensure!(
-            self.sources.node.rolled_back_devices().contains(&name),
+            self.node.rolled_back_devices().contains(&name),
             "this node has no rolled-back device {name} that waits for a backfill: see `kodiak status`"
         );
         ensure!(!self.has_failed(&name), "device {name} has failed: see `kodiak status`");
-        self.sources.witness.accept(self.store, &name).await
+        self.witness.accept(self.store, &name).await
     }
 
     fn has_failed(&self, name: &str) -> bool {
-        self.sources.node.failed_devices().iter().any(|device| device.name == name)
+        self.node.failed_devices().iter().any(|device| device.name == name)
     }
 
     async fn check_last_copy(&self, current: &Current, name: &str) -> Result<()> {
@@ -303,19 +279,19 @@ impl Devices<'_> {
     /// The partitions that wait for backfill. Moving more before that could leave one without a quorum.
     /// Those of a full device do not count, because only another change of the rings can help it.
     fn backfilling(&self) -> Result<usize> {
-        if let Some(FailedDevice { name, reason }) = self.sources.node.failed_devices().first() {
+        if let Some(FailedDevice { name, reason }) = self.node.failed_devices().first() {
             bail!("device {name} is unavailable: {reason}. Mount, replace or remove it first");
         }
-        let (status, stalled) = (self.sources.node.status(), self.sources.node.stalled_devices());
+        let (status, stalled) = (self.node.status(), self.node.stalled_devices());
         Ok(status.iter().filter(|it| !stalled.contains(&it.name)).map(|it| it.missing).sum())
     }
 
     /// Opens a listed disk, and puts it into service.
     async fn attach(&self, current: &mut Current, device: DeviceSettings) -> Result<()> {
-        let (node, name) = (self.sources.node.clone(), device.name.clone());
+        let (node, name) = (self.node.clone(), device.name.clone());
         current.settings.storage.devices.retain(|other| other.name != name);
         current.settings.storage.devices.push(device.clone());
-        if let Some(membership) = &self.sources.membership {
+        if let Some(membership) = self.membership {
             let own = slot(&device);
             membership.propose_class(
                 &name,
@@ -338,7 +314,7 @@ impl Devices<'_> {
             Ok((MemberDevice { name: device.name, disk, weight }, file_system, opened))
         };
         let (attached, file_system, opened) = current.with(open).await?;
-        self.sources.inventory.lock().file_systems.insert(name.clone(), file_system);
+        self.inventory.lock().file_systems.insert(name.clone(), file_system);
         // The device has a new index even if it could not be opened.
         self.apply(current).await?;
         opened?;
@@ -373,7 +349,7 @@ impl Devices<'_> {
         current.placement = Placement { key: current.placement.key.clone(), ..placement };
         let can_undo = current.with(|settings| Ok(LastStep::can_be_undone(settings))).await?;
         self.apply(current).await?;
-        let mut inventory = self.sources.inventory.lock();
+        let mut inventory = self.inventory.lock();
         inventory.can_undo = can_undo;
         (inventory.rings, inventory.object_rings) = (digest, object_rings(&current.settings));
         Ok(has_changed)
@@ -390,7 +366,7 @@ impl Devices<'_> {
         if let Some(member) = self.member {
             return member.reapply_rings().await;
         }
-        let (node, name, epoch) = (&self.sources.node, &settings.cluster.node, self.gate.epoch() + 1);
+        let (node, name, epoch) = (self.node, &settings.cluster.node, self.gate.epoch() + 1);
         let adopt = async || {
             assignments::adopt(node, name, placement)?;
             Ok(self.store.set_placement(placement.clone(), &fenced::nodes(name, node, self.gate, epoch))?)

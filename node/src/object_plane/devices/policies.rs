@@ -57,8 +57,8 @@ impl Devices<'_> {
         ensure!(self.member.is_none(), "this node is a cluster member");
         let waiting = self.backfilling()?;
         // The other new replicas of its partitions wait for a full device, so they may never finish.
-        if let Some(name) = self.sources.node.stalled_devices().first() {
-            anyhow::bail!(self.sources.inventory.lock().stalled_error(name));
+        if let Some(name) = self.node.stalled_devices().first() {
+            anyhow::bail!(self.inventory.lock().stalled_error(name));
         }
         // Counted again, because a device that has just stopped being full was left out.
         if let waiting @ 1.. = waiting.max(self.backfilling()?) {

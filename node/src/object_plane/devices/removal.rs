@@ -20,7 +20,7 @@ impl Devices<'_> {
         if self.member.is_some() {
             current.settings.storage.devices.retain(|device| device.name != name);
             current.unregistered.retain(|device| device.name != name);
-            self.sources.inventory.lock().leaving.push(name);
+            self.inventory.lock().leaving.push(name);
             return Ok(0);
         }
         if self.has_failed(&name) {
@@ -29,13 +29,10 @@ impl Devices<'_> {
             }
         } else if let waiting @ 1.. = self.drain(current, &name).await? {
             return Ok(waiting);
-        } else if let Some(device) = self
-            .sources
-            .node
-            .device(&name)
-            .filter(|_| !force && standalone::has_single_copies(&current.placement))
+        } else if let Some(device) =
+            self.node.device(&name).filter(|_| !force && standalone::has_single_copies(&current.placement))
         {
-            let damaged = self.sources.node.quarantined(device, std::time::Duration::ZERO).await?;
+            let damaged = self.node.quarantined(device, std::time::Duration::ZERO).await?;
             ensure!(
                 damaged == 0,
                 "device {name} is drained, but for {damaged} damaged items that have no other copy. List the objects with \
@@ -57,11 +54,11 @@ impl Devices<'_> {
     /// Returns the partitions that still have to move.
     async fn drain(&self, current: &mut Current, name: &str) -> Result<usize> {
         loop {
-            let stalled = self.sources.node.stalled_devices();
+            let stalled = self.node.stalled_devices();
             let waiting = match stalled.first() {
                 None => self.handoffs(name).await? + self.backfilling()?,
                 Some(_) if stalled.iter().any(|it| it == name) => self.backfilling()?,
-                Some(other) => bail!(self.sources.inventory.lock().stalled_error(other)),
+                Some(other) => bail!(self.inventory.lock().stalled_error(other)),
             };
             if waiting > 0 {
                 return Ok(waiting);
@@ -75,7 +72,7 @@ impl Devices<'_> {
 
     /// The partitions that a device holds although the rings place them elsewhere. Fails if it cannot tell.
     async fn handoffs(&self, name: &str) -> Result<usize> {
-        let node = self.sources.node.clone();
+        let node = self.node.clone();
         let mut holdings = blocking(move || Ok(node.holdings()?)).await?;
         holdings.retain(|holding| holding.device == name);
         ensure!(!holdings.is_empty(), "this node has no working device {name}");
@@ -84,26 +81,26 @@ impl Devices<'_> {
 
     /// Closes a member's removed devices that have failed or are empty.
     pub(super) async fn release_drained(&self) -> Result<()> {
-        let (leaving, map) = (self.sources.inventory.lock().leaving.clone(), self.store.current_map());
+        let (leaving, map) = (self.inventory.lock().leaving.clone(), self.store.current_map());
         for name in leaving {
-            let index = self.sources.node.device(&name);
+            let index = self.node.device(&name);
             let mut placed = map.trees().into_iter().flat_map(|tree| map.devices(tree).into_iter().flatten());
             let is_placed =
                 index.is_some_and(|index| placed.any(|replica| readiness::is_local(replica, index)));
             if !is_placed && (index.is_none() || self.has_failed(&name) || self.handoffs(&name).await? == 0) {
                 self.detach(name.clone()).await?;
-                self.sources.inventory.lock().leaving.retain(|other| *other != name);
+                self.inventory.lock().leaving.retain(|other| *other != name);
             }
         }
         Ok(())
     }
 
     async fn detach(&self, name: String) -> Result<()> {
-        let (node, detached) = (self.sources.node.clone(), name.clone());
+        let (node, detached) = (self.node.clone(), name.clone());
         blocking(move || Ok(node.detach(&detached)?)).await?;
         tracing::info!(device = name, "device removed: its disk can be unmounted");
-        self.sources.inventory.lock().file_systems.remove(&name);
-        self.sources.inventory.lock().removed.push(name);
+        self.inventory.lock().file_systems.remove(&name);
+        self.inventory.lock().removed.push(name);
         self.save_mirror().await
     }
 }

@@ -21,7 +21,7 @@ impl Devices<'_> {
         loop {
             tokio::time::sleep(TICK).await;
             attempts.retain(|_, (at, _)| at.elapsed() < 2 * LONGEST_PAUSE);
-            for name in self.sources.node.failed_devices().into_iter().map(|device| device.name) {
+            for name in self.node.failed_devices().into_iter().map(|device| device.name) {
                 let (last, pause) = attempts.get(&name).copied().unzip();
                 if last.map(|at| at.elapsed()) < pause {
                     continue;
@@ -48,7 +48,7 @@ impl Devices<'_> {
 
     /// Returns false while the disk is absent.
     async fn reopen(&self, name: &str) -> Result<bool> {
-        let (node, settings) = (self.sources.node.clone(), self.current.lock().await.settings.clone());
+        let (node, settings) = (self.node.clone(), self.current.lock().await.settings.clone());
         let Some(device) = settings.storage.devices.iter().find(|it| it.name == name).cloned() else {
             return Ok(false);
         };

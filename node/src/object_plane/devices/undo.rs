@@ -37,10 +37,10 @@ impl Devices<'_> {
 
     /// A finished step is protection that the data has, so it can no longer be taken back.
     pub(super) async fn forget_finished_step(&self, current: &Current) -> Result<()> {
-        let can_undo = self.sources.inventory.lock().can_undo;
-        if can_undo && self.sources.node.status().iter().all(|it| !it.failed && it.missing == 0) {
+        let can_undo = self.inventory.lock().can_undo;
+        if can_undo && self.node.status().iter().all(|it| !it.failed && it.missing == 0) {
             current.with(LastStep::forget).await?;
-            self.sources.inventory.lock().can_undo = false;
+            self.inventory.lock().can_undo = false;
         }
         Ok(())
     }
@@ -72,8 +72,8 @@ impl Devices<'_> {
     async fn check_undamaged(&self) -> Result<()> {
         // Fails while a device is out.
         self.backfilling()?;
-        for device in self.sources.node.local_devices() {
-            let damaged = self.sources.node.quarantined(device.index, Duration::ZERO).await?;
+        for device in self.node.local_devices() {
+            let damaged = self.node.quarantined(device.index, Duration::ZERO).await?;
             ensure!(
                 damaged == 0,
                 "device {} has {damaged} damaged items. Wait for their repair, or delete the objects that \
@@ -86,7 +86,7 @@ impl Devices<'_> {
 
     /// No call runs between the comparison of the replicas and the change of the rings.
     async fn switch_back(&self, current: &Current, previous: &Placement) -> Result<()> {
-        let node = &self.sources.node;
+        let node = self.node;
         let name = &current.settings.cluster.node;
         let epoch = self.gate.epoch() + 1;
         let adopt = |holdings: &[Holding]| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kodiak_proxy::store::{Store, StoreError};
 
-use crate::control_plane::objects::ACCOUNT;
+use crate::object_plane::ACCOUNT;
 
 /// An empty container. Nothing deletes it.
 const MARKER: &str = "write-affinity";

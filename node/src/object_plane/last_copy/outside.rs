@@ -14,9 +14,9 @@ use crate::config::data;
 use crate::config::settings::Settings;
 use crate::local::{self, Request, Status};
 use crate::object_plane::devices::probe;
-use crate::object_plane::placement::{member_key, placement};
 use crate::object_plane::{assignments, member, open, standalone};
 use crate::operator::{self, Operator};
+use crate::placement::{member_key, placement};
 
 /// A quorum read can issue a ballot, so the command needs a clock ID that no member has.
 const FIRST_CLOCK: u32 = 1 << 31;

@@ -7,16 +7,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use futures_util::stream::{self, StreamExt};
-use kodiak_cluster::{ClusterMap, Membership};
+use kodiak_cluster::Membership;
 use kodiak_proxy::store::{Placement, Store};
 use kodiak_ring::PlacementKey;
 use kodiak_storage_api::{ItemCopy, ItemKey, NodeError, Replica, Tree};
 use kodiak_storage_node::Node;
 
 use super::{Tally, local_devices, page};
-use crate::object_plane::placement::CURE;
+use crate::placement::{check_against_map, wrong_key};
 
 /// Records that are read from one tree of one device.
 const PAGE: usize = 16;
@@ -54,23 +54,8 @@ impl Verdict {
     }
 }
 
-fn wrong_key(file: &Path, evidence: &str) -> anyhow::Error {
-    anyhow!(
-        "{} is not the placement key of this store: {evidence}. Nothing was deleted. {CURE}",
-        file.display()
-    )
-}
-
 fn contradicted_by_data(file: &Path) -> anyhow::Error {
     wrong_key(file, "the stored objects were written with another key")
-}
-
-/// Fails if the cluster map has the fingerprint of another key than the one in `file`.
-pub fn check_against_map(file: &Path, key: &PlacementKey, map: &ClusterMap) -> Result<()> {
-    match map.is_placement_key(key) {
-        Some(false) => Err(wrong_key(file, "the cluster map has the fingerprint of another key")),
-        Some(true) | None => Ok(()),
-    }
 }
 
 /// Fails if the records on a standalone node's devices were written with another key than the one in `file`.

@@ -15,8 +15,8 @@ use super::blocks::Sample;
 use super::{local_devices, page, rings};
 use crate::config::data;
 use crate::config::settings::Settings;
-use crate::object_plane::placement;
-use crate::recovery::mirror::NodeState;
+use crate::mirror::NodeState;
+use crate::placement;
 
 /// Records that are read at once in the search for a live one.
 const PAGE: usize = 1024;

@@ -6,8 +6,8 @@ use kodiak_ring::{Partition, PolicyIndex, Ring};
 use kodiak_storage_api::Placement;
 
 use crate::config::settings::Settings;
-use crate::object_plane::placement;
-use crate::recovery::mirror::NodeState;
+use crate::mirror::NodeState;
+use crate::placement;
 
 /// The keys of the rings that precede those of the policies.
 const METADATA_KEYS: [&str; 2] = ["cluster.account_ring", "cluster.container_ring"];

@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr, TcpListener};
 use anyhow::{Context, Result, bail};
 use kodiak_node::config::settings::Settings;
 use kodiak_node::config::settings::services::Address;
-use kodiak_node::control_plane::{descriptor, volume};
+use kodiak_node::config::shared_volumes::missing_shared_backend;
+use kodiak_node::control_plane::descriptor;
 use toml_edit::{DocumentMut, Item, Table, Value};
 
 use super::Convert;
@@ -36,7 +37,7 @@ pub fn of_member(text: &str, settings: &Settings, arguments: &Convert) -> Result
             }
         }
     }
-    if let Some(name) = volume::missing_shared_backend(settings) {
+    if let Some(name) = missing_shared_backend(settings) {
         add_shared_backend(&mut document, settings, name);
     }
     let converted = validate(&document, settings)?;

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use kodiak_storage_api::{Assignment, Holding, Placement, Tree};
 
-use crate::health::dispersion::wanted;
+use crate::dispersion::wanted;
 
 /// For each tree that loses replicas, the devices and partitions that are known to have every acknowledged write.
 pub struct Proven<'h> {

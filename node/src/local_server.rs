@@ -1,0 +1,172 @@
+//! The node's side of the command socket.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::time::timeout;
+
+use crate::audit;
+use crate::cleanup::Confirmation;
+use crate::config::settings::Settings;
+use crate::local::{Contents, Line, Request, Status, socket_name};
+use crate::object_plane::devices::Devices;
+use crate::object_plane::member;
+use crate::root_key;
+use crate::running_node::RunningNode;
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_REQUEST: u64 = 64 << 10;
+
+/// Another user can take the name first. That must not keep the node from starting.
+pub fn bind(settings: &Settings) -> Option<UnixListener> {
+    let bound = UnixListener::bind(format!("\0{}", socket_name(settings)));
+    bound
+        .inspect_err(
+            |error| tracing::warn!(%error, "`kodiak status` and `kodiak device` cannot reach this node"),
+        )
+        .ok()
+}
+
+/// Serves the node's own user and root.
+pub async fn serve(
+    listener: Option<UnixListener>,
+    running: &Arc<RunningNode>,
+    devices: &Devices<'_>,
+) -> Infallible {
+    let Some(listener) = listener else { return std::future::pending().await };
+    let (mut requests, allowed) = (FuturesUnordered::new(), [0, rustix::process::geteuid().as_raw()]);
+    loop {
+        tokio::select! {
+            Some(()) = requests.next() => {}
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) if stream.peer_cred().is_ok_and(|peer| allowed.contains(&peer.uid())) => {
+                    requests.push(respond(stream, running, devices));
+                }
+                Ok(_) => {}
+                Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
+}
+
+async fn respond(mut stream: UnixStream, running: &Arc<RunningNode>, devices: &Devices<'_>) {
+    let result = perform(&mut stream, running, devices).await;
+    // A caller that has gone needs no response.
+    let _ =
+        send(&mut stream, result.map_or_else(|error| Line::Failed(format!("{error:#}")), Line::Done)).await;
+}
+
+async fn send(stream: &mut UnixStream, line: Line<Value>) -> Result<()> {
+    Ok(stream.write_all((serde_json::to_string(&line)? + "\n").as_bytes()).await?)
+}
+
+async fn perform(
+    stream: &mut UnixStream,
+    running: &Arc<RunningNode>,
+    devices: &Devices<'_>,
+) -> Result<Value> {
+    let (mut line, uid) = (String::new(), stream.peer_cred()?.uid());
+    BufReader::new((&mut *stream).take(MAX_REQUEST)).read_line(&mut line).await?;
+    Ok(match serde_json::from_str(&line)? {
+        Request::Status => {
+            let node = running.node.clone();
+            let holdings = tokio::task::spawn_blocking(move || node.holdings()).await??;
+            let rings = running.inventory.lock().rings.clone();
+            let devices = member::rooms(&running.node);
+            json!(Status { devices, holdings, report: running.report(), rings, survey: None })
+        }
+        Request::Survey(scope) => json!(running.probe.survey(&scope).await),
+        Request::Stock => json!(running.stock().await?),
+        Request::Facts => json!(running.facts().await),
+        Request::Transfers => crate::health::Transfers::reports(&running.losses.store).await?,
+        Request::Moves => json!(crate::health::moves::reports(&running.losses.store).await?),
+        Request::Check { deep } => check(stream, running, deep).await?,
+        Request::Contents => json!(contents(devices).await?),
+        Request::Checkpoint => {
+            let Some(checkpoints) = running.checkpoints.get().cloned() else {
+                bail!(
+                    "this node writes no checkpoints. Start it with [checkpoint], the api role and a working database"
+                )
+            };
+            let head = tokio::spawn(checkpoints.create()).await?;
+            audit::record_command(uid, ("CreateCheckpoint", String::new()), head.as_ref().map(|_| true))
+                .await;
+            json!(head?)
+        }
+        Request::PendingSettings => json!(running.reloader.pending_changes(devices.settings()).await?),
+        Request::Reload => {
+            let changes = running.reloader.reload(devices.settings()).await;
+            audit::record_command(uid, ("ReloadSettings", String::new()), changes.as_ref().map(|_| true))
+                .await;
+            json!(changes?)
+        }
+        Request::RootKey(order) => {
+            let is_change = order.use_configured || order.end_old.is_some();
+            let summary = root_key::exchange::command(running.root_key_exchange(), order).await;
+            if is_change {
+                audit::record_command(uid, ("ChangeRootKey", String::new()), summary.as_ref().map(|_| true))
+                    .await;
+            }
+            json!(summary?)
+        }
+        Request::ConfirmClock => {
+            running.time.confirm();
+            audit::record_command(uid, ("ConfirmClock", String::new()), Ok(true)).await;
+            json!(running.time.problem())
+        }
+        Request::ConfirmCleanup => json!(confirm_cleanup(running, uid).await?),
+        Request::Record { action, resource, has_failed } => {
+            let error = anyhow::anyhow!("the command failed");
+            audit::record_command(uid, (&action, resource), if has_failed { Err(&error) } else { Ok(true) })
+                .await;
+            Value::Null
+        }
+        Request::Device(folder, change) => {
+            let described = audit::describe_device_change(&change);
+            let moving = devices.change(folder, change).await;
+            audit::record_command(uid, described, moving.as_ref().map(|partitions| *partitions == 0)).await;
+            json!(moving?)
+        }
+    })
+}
+
+async fn confirm_cleanup(running: &RunningNode, uid: u32) -> Result<Vec<Confirmation>> {
+    let confirmed = running.confirm_cleanup().await;
+    audit::record_command(uid, ("ConfirmCleanup", String::new()), confirmed.as_ref().map(|_| true)).await;
+    confirmed
+}
+
+async fn contents(Devices { store, .. }: &Devices<'_>) -> Result<Contents> {
+    // Without a quorum only the first policy is known. `kodiak status` later names any other that falls short.
+    let policies = timeout(LOOKUP_TIMEOUT, store.internal_policies(crate::object_plane::ACCOUNT)).await;
+    let policies =
+        policies.into_iter().flatten().flatten().map(|policy| policy.0.into()).chain([0]).collect();
+    let is_upgraded = timeout(LOOKUP_TIMEOUT, store.members_are_upgraded()).await.unwrap_or(false);
+    Ok(Contents { internal_policies: policies, is_upgraded })
+}
+
+async fn check(stream: &mut UnixStream, running: &RunningNode, deep: bool) -> Result<Value> {
+    let (found, mut findings) = tokio::sync::mpsc::channel(64);
+    let search = async move { Ok(running.losses.check(deep, Some(&found)).await) };
+    let forward = async {
+        loop {
+            tokio::select! {
+                _ = stream.read_u8() => bail!("the command was interrupted"),
+                finding = findings.recv() => match finding {
+                    Some(finding) => send(stream, Line::Found(finding)).await?,
+                    None => return Ok(()),
+                }
+            }
+        }
+    };
+    let (mut inspection, ()) = tokio::try_join!(search, forward)?;
+    inspection.findings.clear();
+    Ok(json!(inspection))
+}

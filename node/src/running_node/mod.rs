@@ -1,0 +1,89 @@
+//! The state of a running node, and the responses that need several of its parts.
+
+mod cleanup;
+mod queries;
+mod readiness;
+mod report;
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+
+use anyhow::Result;
+use kodiak_cluster::{Membership, TlsPeers};
+use kodiak_proxy::observe::Observer;
+use kodiak_storage_api::jobs::Jobs;
+use kodiak_storage_node::Node;
+use metrics_exporter_prometheus::PrometheusHandle;
+use tokio::sync::watch;
+
+use crate::checkpoint::scheduler::Checkpoints;
+use crate::clock::Timekeeper;
+use crate::config::roles::Roles;
+use crate::control_plane::state::State;
+use crate::health::may_stop::StopCheck;
+use crate::health::{FactSources, Facts, Monitor};
+use crate::lifecycle::Lifecycle;
+use crate::object_plane::devices::Inventory;
+use crate::object_plane::losses::LossWatch;
+use crate::object_plane::readiness::Probe;
+use crate::reload::Reloader;
+use crate::review::Stock;
+use crate::root_key::RootKey;
+use crate::root_key::exchange::Exchange;
+use crate::traffic::History;
+use crate::witness::Witness;
+
+/// The parts of a node that its listeners and background tasks share.
+pub struct RunningNode {
+    pub recorder: PrometheusHandle,
+    pub node: Arc<Node>,
+    pub jobs: Arc<Jobs>,
+    pub probe: Probe,
+    pub roles: Roles,
+    pub control_plane: watch::Receiver<State>,
+    /// Set from the end of the start until the listeners close.
+    pub is_serving: Arc<AtomicBool>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub stop_check: StopCheck,
+    pub health: Monitor,
+    pub observer: Arc<Observer>,
+    pub traffic: Arc<History>,
+    pub reloader: Arc<Reloader>,
+    pub root_key: Arc<RootKey>,
+    pub time: Arc<Timekeeper>,
+    pub losses: LossWatch,
+    pub witness: Arc<Witness>,
+    pub inventory: parking_lot::Mutex<Inventory>,
+    pub membership: Option<Arc<Membership>>,
+    /// Reaches the other members of a cluster.
+    pub peers: Option<Arc<TlsPeers>>,
+    /// Set once the control plane runs, if this node writes checkpoints.
+    pub checkpoints: Arc<OnceLock<Arc<Checkpoints>>>,
+}
+
+impl RunningNode {
+    /// `None` on a standalone node.
+    pub fn cluster(&self) -> Option<(Arc<Membership>, Arc<TlsPeers>)> {
+        self.membership.clone().zip(self.peers.clone())
+    }
+
+    pub fn root_key_exchange(&self) -> Exchange<'_> {
+        Exchange { root_key: &self.root_key, cluster: self.membership.as_deref().zip(self.peers.as_deref()) }
+    }
+
+    pub async fn facts(&self) -> Facts {
+        let sources = FactSources {
+            store: &self.losses.store,
+            reloader: &self.reloader,
+            root_key: &self.root_key,
+            traffic: &self.traffic,
+            control_plane: &self.control_plane,
+            is_member: self.membership.is_some(),
+        };
+        self.health.facts(sources).await
+    }
+
+    pub async fn stock(&self) -> Result<Stock> {
+        Stock::take(self.node.clone(), self.health.settings().clone()).await
+    }
+}

@@ -1,0 +1,121 @@
+//! Builds this node's [`Report`].
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+use kodiak_storage_api::NodeError;
+use rustix::fs::StatVfsMountFlags;
+
+use super::RunningNode;
+use crate::config::roles::Role;
+use crate::control_plane::state::State;
+use crate::disks;
+use crate::finding::{Code, Finding};
+use crate::lifecycle::is_cut_off;
+use crate::report::Report;
+
+/// With less, the database and the configuration may soon fail to be written.
+const MIN_STATE_SPACE: u64 = 16 << 20;
+
+fn compaction_problem((device, error): (String, NodeError)) -> String {
+    match error {
+        NodeError::Full => format!(
+            "device {device} has too little free space to reclaim deleted data. Free 16 MiB on its file system"
+        ),
+        error => format!("device {device} fails to reclaim deleted data ({error}). Check its disk"),
+    }
+}
+
+impl RunningNode {
+    fn findings(&self) -> Vec<Finding> {
+        let control_plane = match &*self.control_plane.borrow() {
+            State::Failed(reason) | State::Unavailable(reason) => {
+                Some(format!("the control plane is down: {reason}"))
+            }
+            State::Off | State::Starting | State::Running => None,
+        };
+        let inventory = self.inventory.lock();
+        let full_folder = rustix::fs::statvfs(&inventory.state_folder)
+            .is_ok_and(|it| {
+                !it.f_flag.contains(StatVfsMountFlags::RDONLY)
+                    && it.f_bavail.saturating_mul(it.f_frsize) < MIN_STATE_SPACE
+            })
+            .then(|| "the file system of its data directory is full. Free space there".to_owned());
+        let map = self.membership.as_ref().map(|membership| membership.map());
+        let stalled = self.node.stalled_devices().into_iter();
+        let stalled = stalled.map(|name| inventory.stalled_error_under(&name, map.as_deref()));
+        let compactions = self.node.compaction_failures().into_iter().map(compaction_problem);
+        let indexes = self.node.index_problems().into_iter().map(|problem| {
+            format!("{problem}, so the indexes are on their devices. Restore the path and restart the node")
+        });
+
+        let mut findings = Vec::from_iter(self.time.problem().map(|it| Code::CLOCK_WRONG.finding(it)));
+        if let (Some(membership), Some(peers)) = (&self.membership, &self.peers)
+            && self.is_serving.load(Ordering::Relaxed)
+            && self.lifecycle.waiting_for().is_none()
+            && is_cut_off(membership, peers)
+        {
+            findings.push(
+                Code::NODE_CUT_OFF
+                    .finding("most storage nodes do not respond to it. If they are up, check its network"),
+            );
+        }
+        findings.extend(control_plane.map(|it| Code::CONTROL_PLANE_DOWN.finding(it)));
+        findings.extend(full_folder.map(|it| Code::DATA_DIRECTORY_FULL.finding(it)));
+        findings.extend(stalled.map(|it| Code::BACKFILL_STALLED.finding(it)));
+        findings.extend(compactions.map(|it| Code::COMPACTION_FAILING.finding(it)));
+        findings.extend(self.losses.problems().into_iter().map(|it| Code::RECORDS_LOST.finding(it)));
+        findings.extend(self.node.lacking_segments().first().map(|segment| {
+            Code::OBJECTS_LOST.finding(format!(
+                "{} is missing or cut short. Before you delete any lost object, put that file back and restart the node",
+                segment.display()
+            ))
+        }));
+        findings.extend(indexes.map(|it| Code::INDEX_PATH_UNUSABLE.finding(it)));
+        findings
+    }
+
+    /// Returns at once.
+    pub fn report(&self) -> Report {
+        let findings = self.findings();
+        let devices_without_inodes = self.node.devices_without_inodes();
+        let mut full_devices = BTreeSet::from_iter(self.node.full_devices());
+        full_devices.extend(devices_without_inodes.iter().cloned());
+
+        let backfilling =
+            self.node.status().into_iter().filter(|it| it.missing > 0).map(|it| it.name).collect();
+        let suspects = self.losses.store.suspect_partitions().into_iter();
+        let inventory = self.inventory.lock();
+        Report {
+            backfilling,
+            problems: findings.iter().map(|finding| finding.message.clone()).collect(),
+            findings,
+            failures: self
+                .node
+                .failed_devices()
+                .into_iter()
+                .map(|device| (device.name, device.reason))
+                .collect(),
+            file_systems: inventory.file_systems.clone(),
+            disks: disks::of_devices(&inventory.file_systems),
+            outage_groups: inventory.indexes.outage_groups(&inventory.file_systems),
+            leaving: inventory.leaving.clone(),
+            losses: self.losses.losses(),
+            suspect_partitions: suspects.map(|(tree, partition)| (tree, partition.number())).collect(),
+            checkpoint: self.checkpoints.get().and_then(|it| it.report()),
+            full_devices: Vec::from_iter(full_devices),
+            devices_without_inodes,
+            rolled_back: self.node.rolled_back_devices(),
+            reserve: self.health.settings().storage.reserve,
+            reclaimable_bytes: self.node.reclaimable_bytes(),
+            spare_bytes: self.node.spare_bytes(),
+            unready: self.why_no_traffic().map(Into::into),
+            has_write_affinity: self.probe.has_write_affinity,
+            can_survey: true,
+            lacks_proxy: !self.roles.has(Role::Proxy),
+            holds_blocks: Some(self.losses.store.holds_blocks()),
+            is_catching_up: self.node.is_catching_up(),
+            has_lost_records: !self.node.lost_record_markers().is_empty(),
+        }
+    }
+}
