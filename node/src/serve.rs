@@ -99,44 +99,16 @@ struct Process<'a> {
 
 impl Process<'_> {
     async fn run(self, plane: ObjectPlane, bootstrap: &Bootstrap, publish: Publish<'_>) -> Result<()> {
-        let Process { settings, folder, log, recorder, transport } = self;
-        let ObjectPlane { store, node, jobs, member, time, mirror, gate, witness } = plane;
-        keep_time(&time, member.as_ref());
-        configure(&store, settings);
-        let listeners = ClientListeners::bind(settings, &transport).await?;
+        let Process { settings, folder, .. } = self;
+        keep_time(&plane.time, plane.member.as_ref());
+        configure(&plane.store, settings);
+        let listeners = ClientListeners::bind(settings, &self.transport).await?;
         let mut endpoints = listeners.endpoints(settings, folder)?;
-        endpoints.cluster = member.as_ref().map(|member| member.address);
+        endpoints.cluster = plane.member.as_ref().map(|member| member.address);
         let state = watch::Sender::new(if settings.uses_database() { State::Starting } else { State::Off });
-        let membership = member.as_ref().map(Enlisted::membership);
-        let checkpoints = Arc::new(OnceLock::new());
-        let targets = reload::Targets {
-            store: store.clone(),
-            membership: membership.clone(),
-            checkpoints: checkpoints.clone(),
-        };
-        let running = Arc::new(RunningNode {
-            observer: observe::observer(settings, &store, &node, member.as_ref(), &recorder),
-            recorder,
-            probe: Probe::new(settings, store.clone(), node.clone()),
-            losses: LossWatch::new(settings, store.clone(), node.clone()),
-            inventory: Inventory::of(settings).into(),
-            peers: member.as_ref().map(|member| member.peers.clone()),
-            membership,
-            witness,
-            time,
-            node,
-            jobs,
-            roles: settings.roles.clone(),
-            control_plane: state.subscribe(),
-            is_serving: Arc::default(),
-            lifecycle: Arc::new(Lifecycle::new(store.clone())),
-            stop_check: StopCheck::new(settings, folder),
-            health: Monitor::new(settings, folder, transport.tls.clone()),
-            checkpoints,
-            traffic: Arc::default(),
-            reloader: Arc::new(Reloader::new(settings, log.clone(), targets)?),
-            root_key: RootKey::open(settings)?,
-        });
+        let running = self.running_node(&plane, state.subscribe())?;
+        let Process { log, transport, .. } = self;
+        let ObjectPlane { store, member, mirror, gate, .. } = plane;
         running.serve_queries();
         let auditing =
             Auditing::start(settings, &store, running.is_serving.clone(), running.membership.as_deref())?;
@@ -177,6 +149,45 @@ impl Process<'_> {
         };
         let is_first_start = server.start(outbound, listeners.metrics).await?;
         server.run(proxy, listeners.control_plane, is_first_start, bootstrap, publish).await
+    }
+
+    fn running_node(
+        &self,
+        plane: &ObjectPlane,
+        control_plane: watch::Receiver<State>,
+    ) -> Result<Arc<RunningNode>> {
+        let Process { settings, folder, ref log, ref recorder, ref transport } = *self;
+        let ObjectPlane { store, node, jobs, member, time, witness, .. } = plane;
+        let membership = member.as_ref().map(Enlisted::membership);
+        let checkpoints = Arc::new(OnceLock::new());
+        let targets = reload::Targets {
+            store: store.clone(),
+            membership: membership.clone(),
+            checkpoints: checkpoints.clone(),
+        };
+        Ok(Arc::new(RunningNode {
+            observer: observe::observer(settings, store, node, member.as_ref(), recorder),
+            recorder: recorder.clone(),
+            probe: Probe::new(settings, store.clone(), node.clone()),
+            losses: LossWatch::new(settings, store.clone(), node.clone()),
+            inventory: Inventory::of(settings).into(),
+            peers: member.as_ref().map(|member| member.peers.clone()),
+            membership,
+            witness: witness.clone(),
+            time: time.clone(),
+            node: node.clone(),
+            jobs: jobs.clone(),
+            roles: settings.roles.clone(),
+            control_plane,
+            is_serving: Arc::default(),
+            lifecycle: Arc::new(Lifecycle::new(store.clone())),
+            stop_check: StopCheck::new(settings, folder),
+            health: Monitor::new(settings, folder, transport.tls.clone()),
+            checkpoints,
+            traffic: Arc::default(),
+            reloader: Arc::new(Reloader::new(settings, log.clone(), targets)?),
+            root_key: RootKey::open(settings)?,
+        }))
     }
 }
 

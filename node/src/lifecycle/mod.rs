@@ -1,8 +1,8 @@
 //! Restarts that clients do not notice.
 //!
-//! A member that starts serves at once, but reports ready only after [`crate::rejoin`]. A member that stops reports unready
-//! first, and serves until load balancers have noticed.
-//! [`crate::health::may_stop`] tells whether the cluster can spare it.
+//! A member that starts serves at once, but reports ready only after [`crate::rejoin`]. A member that stops reports
+//! unready first, and serves until load balancers have noticed. [`crate::health::may_stop`] tells whether the cluster
+//! can spare it.
 
 mod call_back;
 mod keep_alive;
