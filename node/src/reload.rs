@@ -119,8 +119,13 @@ impl Reloader {
         self.settings.lock().clone()
     }
 
+    /// Why the last reload failed.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.lock().clone()
+    }
+
     pub(crate) fn finding(&self) -> Option<Finding> {
-        let error = self.error.lock().clone()?;
+        let error = self.error()?;
         Some(Code::SETTINGS_NOT_APPLIED.finding(format!(
             "it keeps its previous settings, because the new ones are invalid ({error}). Correct them, and run \
              `kodiak config reload`"

@@ -44,6 +44,9 @@ pub struct Facts {
     /// The cloud has a database, which this node does not use.
     pub(super) has_remote_database: bool,
     pub(super) traffic: Vec<Rate>,
+    /// Why the node's last reload failed. `findings` reports that too. Releases up to 0.4.0 do not send it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) reload_error: Option<String>,
 }
 
 /// The parts of the node that [`Monitor::facts`] reads.
@@ -84,6 +87,7 @@ impl Monitor {
             findings: vec![unknown("its settings and certificates", error.to_string())],
             ..Facts::default()
         });
+        facts.reload_error = node.reloader.error();
         facts.traffic = node.traffic.by_minute();
         facts.findings.extend(node.reloader.finding().into_iter().chain(node.root_key.finding()));
         facts.findings.extend(overload::finding(

@@ -4,7 +4,7 @@ mod classes;
 mod text;
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use anyhow::Result;
@@ -122,6 +122,9 @@ pub struct Summary {
     pub(crate) pools: Vec<Pool>,
     #[serde(skip)]
     pub(crate) traffic: Vec<Rate>,
+    /// Why each node's last reload failed, by node name.
+    #[serde(skip)]
+    reload_errors: HashMap<String, String>,
 }
 
 fn used_percent(size: u64, available: u64) -> u64 {
@@ -171,6 +174,7 @@ impl Summary {
             disks: nodes.iter().flat_map(|node| disks::of(placement, node)).collect(),
             pools: pools::of(placement, nodes),
             traffic: Vec::new(),
+            reload_errors: HashMap::new(),
         };
 
         nodes.iter().for_each(|node| summary.add_node(node, max_used));
@@ -193,11 +197,10 @@ impl Summary {
 
     /// Adds a mistake in a running node's settings, unless the node has tried to reload them and reports it itself.
     pub fn add_invalid_settings(&mut self, node: &str, error: &str) {
-        let subject = format!("Node {node}:");
-        if !self.advice.iter().any(|message| message.starts_with(&subject) && message.contains(error)) {
+        if self.reload_errors.get(node).is_none_or(|reported| reported != error) {
             self.add(
                 Code::SETTINGS_NOT_APPLIED,
-                format!("{subject} its next start would fail ({error}). Correct the settings."),
+                format!("Node {node}: its next start would fail ({error}). Correct the settings."),
             );
             self.conclude();
         }
@@ -292,6 +295,10 @@ impl Summary {
         }
         let now = time::OffsetDateTime::now_utc().unix_timestamp();
         self.traffic = sum_rates(facts.values().flat_map(|facts| &facts.traffic), now);
+        self.reload_errors = facts
+            .iter()
+            .filter_map(|(node, facts)| Some((node.clone(), facts.reload_error.clone()?)))
+            .collect();
         self.findings.extend(findings);
         self.findings.extend(of_cloud);
         self.findings.extend(agreement::differences(&facts));
