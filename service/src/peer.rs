@@ -72,7 +72,14 @@ impl Peer {
 
     /// Starts a request. `path` begins with the API version; ids in it go through [`segment`].
     pub fn request(&self, method: Method, path: impl Into<String>) -> PeerRequest<'_> {
-        PeerRequest { peer: self, method, path: path.into(), token: None, options: Vec::new() }
+        PeerRequest {
+            peer: self,
+            method,
+            path: path.into(),
+            token: None,
+            options: Vec::new(),
+            detects_quota: false,
+        }
     }
 
     async fn url(&self) -> Result<&str> {
@@ -95,7 +102,7 @@ impl Peer {
         Error::Unavailable(format!("The {} service is unavailable.", self.kind))
     }
 
-    async fn check(&self, response: Response) -> Result<Response> {
+    async fn check(&self, response: Response, detects_quota: bool) -> Result<Response> {
         let status = response.status();
         if status.is_success() {
             return Ok(response);
@@ -108,6 +115,9 @@ impl Peer {
         Err(match status {
             StatusCode::BAD_REQUEST => Error::Invalid(message),
             StatusCode::FORBIDDEN => Error::Refused(message),
+            StatusCode::CONFLICT if detects_quota && body["NeutronError"]["type"] == "OverQuota" => {
+                Error::OverQuota { status, message }
+            }
             StatusCode::CONFLICT => Error::Conflict(message),
             StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS => Error::Unavailable(message),
             _ if status.is_client_error() || status == StatusCode::INSUFFICIENT_STORAGE => {
@@ -136,6 +146,8 @@ pub struct PeerRequest<'a> {
     path: String,
     token: Option<String>,
     options: Vec<Setting>,
+    /// See [`PeerRequest::detect_quota`].
+    detects_quota: bool,
 }
 
 impl PeerRequest<'_> {
@@ -177,6 +189,12 @@ impl PeerRequest<'_> {
         self.header(ON_BEHALF_OF, format!("{project}/{user}"))
     }
 
+    /// Returns [`Error::OverQuota`] for an error of Neutron's type `OverQuota`, which is otherwise a conflict.
+    pub fn detect_quota(mut self) -> Self {
+        self.detects_quota = true;
+        self
+    }
+
     async fn build(&self, token: &str) -> Result<RequestBuilder> {
         let url = format!("{}{}", self.peer.url().await?, self.path);
         let request = self.peer.http.request(self.method.clone(), url).timeout(TIMEOUT);
@@ -196,7 +214,7 @@ impl PeerRequest<'_> {
             match response.status() {
                 StatusCode::UNAUTHORIZED if self.token.is_some() => return Err(Error::Unauthenticated),
                 StatusCode::UNAUTHORIZED if refused.is_none() => refused = Some(token),
-                _ => return self.peer.check(response).await,
+                _ => return self.peer.check(response, self.detects_quota).await,
             }
         }
     }
@@ -224,7 +242,7 @@ impl PeerRequest<'_> {
         if response.status() == StatusCode::UNAUTHORIZED {
             self.peer.token(Some(&token)).await?;
         }
-        self.peer.check(response).await.map(drop)
+        self.peer.check(response, self.detects_quota).await.map(drop)
     }
 }
 

@@ -126,7 +126,7 @@ fn uuid(id: &str) -> Result<&str> {
 /// Nova reports the network service's conflicts as 400, and an exceeded quota as 403.
 fn translate(error: Error) -> Error {
     match error {
-        Error::Conflict(message) if message.starts_with("Quota exceeded") => Error::Refused(message),
+        Error::OverQuota { message, .. } => Error::Refused(message),
         Error::Conflict(message) => Error::Invalid(message),
         error => error,
     }
@@ -191,8 +191,10 @@ async fn create(
     Body(body): Body<WrappedGroup>,
 ) -> Result<Response> {
     let networks = proxy(&compute, &call)?;
-    let group =
-        networks.create(call.acting(), body.security_group.into_json(), None).await.map_err(translate)?;
+    let group = networks
+        .create_within_quota(call.acting(), body.security_group.into_json())
+        .await
+        .map_err(translate)?;
     wrap("security_group", view(networks, &call, group).await?)
 }
 
@@ -250,7 +252,7 @@ async fn create_rule(
         "remote_ip_prefix": cidr,
         "remote_group_id": rule.group_id,
     });
-    let rule = networks.create(call.acting(), fields, None).await.map_err(translate)?;
+    let rule = networks.create_within_quota(call.acting(), fields).await.map_err(translate)?;
     wrap("security_group_rule", rule_view(networks, &call, rule).await?)
 }
 

@@ -212,6 +212,12 @@ impl Networks {
         unwrap(key.into_iter().fold(request, PeerRequest::idempotency_key), R::NAME).await
     }
 
+    /// Like [`Networks::create`], but an exceeded quota is [`Error::OverQuota`] instead of a conflict.
+    pub async fn create_within_quota<R: Resource>(&self, acting: Acting<'_>, fields: Value) -> Result<R> {
+        let request = self.request::<R>(acting, Method::POST, None).json(json!({ R::NAME: fields }));
+        unwrap(request.detect_quota(), R::NAME).await
+    }
+
     pub async fn update<R: Resource>(&self, acting: Acting<'_>, id: &str, fields: Value) -> Result<R> {
         unwrap(self.request::<R>(acting, Method::PUT, Some(id)).json(json!({ R::NAME: fields })), R::NAME)
             .await
