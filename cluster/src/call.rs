@@ -32,11 +32,8 @@ use crate::{
     Response,
 };
 
-mod classes;
+mod proposal;
 mod query;
-mod records;
-mod replicas;
-mod undo;
 
 /// The method that all messages are calls of.
 pub const PATH: &str = "/kodiak.Cluster/Call";
@@ -304,24 +301,9 @@ pub async fn answer(
     certificate: Option<&CertificateDer<'static>>,
     request: http::Request<Incoming>,
 ) -> http::Response<Body> {
-    if request.uri().path() == replicas::PATH {
+    if let Some(serve) = proposal::handler(request.uri().path()) {
         let caller = membership.identify(certificate.map(|der| der.as_ref()));
-        let served = timeout(MAJORITY + ANSWER, replicas::serve(membership.clone(), caller, request)).await;
-        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
-    }
-    if request.uri().path() == classes::PATH {
-        let caller = membership.identify(certificate.map(|der| der.as_ref()));
-        let served = timeout(MAJORITY + ANSWER, classes::serve(membership.clone(), caller, request)).await;
-        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
-    }
-    if request.uri().path() == records::PATH {
-        let caller = membership.identify(certificate.map(|der| der.as_ref()));
-        let served = timeout(MAJORITY + ANSWER, records::serve(membership.clone(), caller, request)).await;
-        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
-    }
-    if request.uri().path() == undo::PATH {
-        let caller = membership.identify(certificate.map(|der| der.as_ref()));
-        let served = timeout(MAJORITY + ANSWER, undo::serve(membership.clone(), caller, request)).await;
+        let served = timeout(MAJORITY + ANSWER, serve(membership.clone(), caller, request)).await;
         return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
     }
     if request.uri().path() == query::PATH {
