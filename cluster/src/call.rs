@@ -237,13 +237,26 @@ impl Connection {
         R: serde::de::DeserializeOwned + Send + Sync + 'static,
         T: serde::Serialize + Send + Sync + 'static,
     {
+        unless_unimplemented(self.send(path, request).await?)
+    }
+
+    /// Like [`Connection::unary`], but leaves the status of a failed call to the caller.
+    async fn send<T, R>(
+        self,
+        path: &'static str,
+        request: T,
+    ) -> Result<Result<tonic::Response<R>, Status>, CallError>
+    where
+        R: serde::de::DeserializeOwned + Send + Sync + 'static,
+        T: serde::Serialize + Send + Sync + 'static,
+    {
         let mut client = tonic::client::Grpc::with_origin(self, Uri::from_static("https://kodiak"))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
         client.ready().await.map_err(|error| explained(&error))?;
         let path = PathAndQuery::from_static(path);
         let codec = Postcard::<T, R>::default();
-        unless_unimplemented(client.unary(tonic::Request::new(request), path, codec).await)
+        Ok(client.unary(tonic::Request::new(request), path, codec).await)
     }
 }
 

@@ -92,10 +92,9 @@ async fn ask(peers: &TlsPeers, member: &Member, query: String) -> Result<String,
         return Err("it has never started".into());
     }
     let peer = Peer { name: member.name.clone(), address: member.address, key: Some(member.key) };
-    match peers.query(&peer, query).await {
+    match peers.query_if_known(&peer, query).await {
         Ok(Some(response)) => Ok(response),
         Ok(None) => Err(TOO_OLD.into()),
-        Err(error) if error.to_string().contains("unknown query") => Err(TOO_OLD.into()),
         Err(error) => Err(format!("it does not respond ({error})")),
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::Incoming;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
-use super::{ANSWER, MAX_JOIN, TlsPeers, in_time};
+use super::{ANSWER, MAX_JOIN, TlsPeers, in_time, unless_unimplemented};
 use crate::codec::Postcard;
 use crate::message::CallError;
 use crate::{Caller, Membership, Peer, Refusal};
@@ -32,6 +32,20 @@ impl TlsPeers {
     /// When the member is unreachable, or does not understand the text.
     pub async fn query(&self, peer: &Peer, text: String) -> Result<Option<String>, CallError> {
         self.query_within(peer, text, ANSWER).await
+    }
+
+    /// Like [`TlsPeers::query`], but also returns `None` if the member does not understand the text.
+    ///
+    /// # Errors
+    /// When the member is unreachable.
+    pub async fn query_if_known(&self, peer: &Peer, text: String) -> Result<Option<String>, CallError> {
+        let exchange = async {
+            match self.connection(peer).await?.send(PATH, text).await? {
+                Err(status) if status.code() == Code::InvalidArgument => Ok(None),
+                response => unless_unimplemented(response),
+            }
+        };
+        in_time(peer, ANSWER, exchange).await.inspect_err(|_| _ = self.kept.lock().remove(&peer.address))
     }
 
     /// Like [`TlsPeers::query`], with a timeout of the caller's choice.
@@ -74,6 +88,7 @@ impl tonic::server::UnaryService<String> for Service {
     fn call(&mut self, request: tonic::Request<String>) -> Self::Future {
         let response = self.membership.on_query.get().map(|respond| respond(&self.caller, request.get_ref()));
         Box::pin(async move {
+            // `query_if_known` relies on this code, which every release sends.
             let unknown = || Status::invalid_argument("unknown query");
             response.ok_or_else(unknown)?.await.map(tonic::Response::new).ok_or_else(unknown)
         })
