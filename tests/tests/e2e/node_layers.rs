@@ -47,7 +47,8 @@ const LAYERS: [(&str, &[&str]); 7] = [
 
 #[test]
 fn every_module_of_the_node_crate_is_in_one_layer() {
-    let mut found: Vec<String> = entries(Path::new(SOURCE)).into_iter().map(|(name, _)| name).collect();
+    let mut found: Vec<String> =
+        entries(Path::new(SOURCE)).unwrap().into_iter().map(|(name, _)| name).collect();
     found.retain(|name| name != "lib");
     found.sort();
     found.dedup();
@@ -71,7 +72,7 @@ fn modules_of_the_node_crate_import_only_from_below() {
     let mut violations = Vec::new();
     let mut pending = vec![(Path::new(SOURCE).to_owned(), Vec::new())];
     while let Some((folder, parent)) = pending.pop() {
-        for (name, path) in entries(&folder) {
+        for (name, path) in entries(&folder).unwrap() {
             let mut module = parent.clone();
             module.extend((name != "mod").then_some(name));
             if path.is_dir() {
@@ -113,10 +114,15 @@ fn modules() -> impl Iterator<Item = &'static str> {
 }
 
 /// The folders and Rust files in a folder, each with its name without the extension.
-fn entries(folder: &Path) -> Vec<(String, PathBuf)> {
-    let paths = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let code = paths.filter(|path| path.is_dir() || path.extension().is_some_and(|it| it == "rs"));
-    code.map(|path| (path.file_stem().unwrap().to_string_lossy().into_owned(), path)).collect()
+fn entries(folder: &Path) -> std::io::Result<Vec<(String, PathBuf)>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() || path.extension().is_some_and(|it| it == "rs") {
+            found.push((path.file_stem().unwrap_or_default().to_string_lossy().into_owned(), path));
+        }
+    }
+    Ok(found)
 }
 
 /// The names in the crate's root that a file uses, except its top-level module `own` and the modules before that.
