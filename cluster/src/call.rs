@@ -32,11 +32,8 @@ use crate::{
     Response,
 };
 
-mod classes;
+mod proposal;
 mod query;
-mod records;
-mod replicas;
-mod undo;
 
 /// The method that all messages are calls of.
 pub const PATH: &str = "/kodiak.Cluster/Call";
@@ -240,13 +237,26 @@ impl Connection {
         R: serde::de::DeserializeOwned + Send + Sync + 'static,
         T: serde::Serialize + Send + Sync + 'static,
     {
+        unless_unimplemented(self.send(path, request).await?)
+    }
+
+    /// Like [`Connection::unary`], but leaves the status of a failed call to the caller.
+    async fn send<T, R>(
+        self,
+        path: &'static str,
+        request: T,
+    ) -> Result<Result<tonic::Response<R>, Status>, CallError>
+    where
+        R: serde::de::DeserializeOwned + Send + Sync + 'static,
+        T: serde::Serialize + Send + Sync + 'static,
+    {
         let mut client = tonic::client::Grpc::with_origin(self, Uri::from_static("https://kodiak"))
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
         client.ready().await.map_err(|error| explained(&error))?;
         let path = PathAndQuery::from_static(path);
         let codec = Postcard::<T, R>::default();
-        unless_unimplemented(client.unary(tonic::Request::new(request), path, codec).await)
+        Ok(client.unary(tonic::Request::new(request), path, codec).await)
     }
 }
 
@@ -304,24 +314,9 @@ pub async fn answer(
     certificate: Option<&CertificateDer<'static>>,
     request: http::Request<Incoming>,
 ) -> http::Response<Body> {
-    if request.uri().path() == replicas::PATH {
+    if let Some(serve) = proposal::handler(request.uri().path()) {
         let caller = membership.identify(certificate.map(|der| der.as_ref()));
-        let served = timeout(MAJORITY + ANSWER, replicas::serve(membership.clone(), caller, request)).await;
-        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
-    }
-    if request.uri().path() == classes::PATH {
-        let caller = membership.identify(certificate.map(|der| der.as_ref()));
-        let served = timeout(MAJORITY + ANSWER, classes::serve(membership.clone(), caller, request)).await;
-        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
-    }
-    if request.uri().path() == records::PATH {
-        let caller = membership.identify(certificate.map(|der| der.as_ref()));
-        let served = timeout(MAJORITY + ANSWER, records::serve(membership.clone(), caller, request)).await;
-        return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
-    }
-    if request.uri().path() == undo::PATH {
-        let caller = membership.identify(certificate.map(|der| der.as_ref()));
-        let served = timeout(MAJORITY + ANSWER, undo::serve(membership.clone(), caller, request)).await;
+        let served = timeout(MAJORITY + ANSWER, serve(membership.clone(), caller, request)).await;
         return served.unwrap_or_else(|_| Status::deadline_exceeded("the request timed out").into_http());
     }
     if request.uri().path() == query::PATH {

@@ -4,28 +4,27 @@ mod classes;
 mod text;
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use anyhow::Result;
 use kodiak_cluster::message::DeviceRoom;
-use kodiak_dashboard::status::{Disk, Pool, Rate};
 use kodiak_storage_api::{Placement, Policy, Protection};
 use serde::Serialize;
 
 use self::classes::Class;
 use super::facts::Gathered;
-use super::finding::Severity;
 use super::margin::{Margin, Margins, margins};
 use super::moves::{self, Move};
-use super::{Code, Finding, Node, Transfers, agreement, cloud, disks, pools};
-use crate::admin::traffic::sum_rates;
-use crate::checkpoint::scheduler::CheckpointState;
+use super::{Disk, Node, Pool, Transfers, agreement, cloud, disks, pools};
 use crate::config::settings::Settings;
-use crate::layout::{PolicyLayout, Shortfall, count};
+use crate::finding::{Code, Finding, Severity};
+use crate::layout::{PolicyLayout, Shortfall};
 use crate::object_plane::standalone::has_single_copies;
 use crate::recovery::kit::reminder;
-use crate::report::{Losses, Report};
+use crate::report::{CheckpointState, Losses, Report};
+use crate::text::count;
+use crate::traffic::{Rate, sum_rates};
 
 /// The numbers are the values of `kodiak_health_status`.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -114,15 +113,18 @@ pub struct Summary {
     checkpoint: Option<CheckpointState>,
     needs_recovery_kit: bool,
     /// The most severe first.
-    pub(super) findings: Vec<Finding>,
+    pub(crate) findings: Vec<Finding>,
     /// The messages of the findings.
-    advice: Vec<String>,
+    pub(crate) advice: Vec<String>,
     #[serde(skip)]
-    disks: Vec<Disk>,
+    pub(crate) disks: Vec<Disk>,
     #[serde(skip)]
     pub(crate) pools: Vec<Pool>,
     #[serde(skip)]
-    traffic: Vec<Rate>,
+    pub(crate) traffic: Vec<Rate>,
+    /// Why each node's last reload failed, by node name.
+    #[serde(skip)]
+    reload_errors: HashMap<String, String>,
 }
 
 fn used_percent(size: u64, available: u64) -> u64 {
@@ -172,6 +174,7 @@ impl Summary {
             disks: nodes.iter().flat_map(|node| disks::of(placement, node)).collect(),
             pools: pools::of(placement, nodes),
             traffic: Vec::new(),
+            reload_errors: HashMap::new(),
         };
 
         nodes.iter().for_each(|node| summary.add_node(node, max_used));
@@ -194,11 +197,10 @@ impl Summary {
 
     /// Adds a mistake in a running node's settings, unless the node has tried to reload them and reports it itself.
     pub fn add_invalid_settings(&mut self, node: &str, error: &str) {
-        let subject = format!("Node {node}:");
-        if !self.advice.iter().any(|message| message.starts_with(&subject) && message.contains(error)) {
+        if self.reload_errors.get(node).is_none_or(|reported| reported != error) {
             self.add(
                 Code::SETTINGS_NOT_APPLIED,
-                format!("{subject} its next start would fail ({error}). Correct the settings."),
+                format!("Node {node}: its next start would fail ({error}). Correct the settings."),
             );
             self.conclude();
         }
@@ -293,6 +295,10 @@ impl Summary {
         }
         let now = time::OffsetDateTime::now_utc().unix_timestamp();
         self.traffic = sum_rates(facts.values().flat_map(|facts| &facts.traffic), now);
+        self.reload_errors = facts
+            .iter()
+            .filter_map(|(node, facts)| Some((node.clone(), facts.reload_error.clone()?)))
+            .collect();
         self.findings.extend(findings);
         self.findings.extend(of_cloud);
         self.findings.extend(agreement::differences(&facts));
