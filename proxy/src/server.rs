@@ -1,6 +1,7 @@
 //! Accepts connections, bounds them, and gives each request to the front it is for.
 
 mod browser;
+mod bucket_log;
 mod logged;
 mod meters;
 mod paced;
@@ -225,7 +226,7 @@ impl Shared {
         let (mut response, records) =
             audit::record(origin, handler, |(response, _)| response.status().as_u16()).await;
         if !records.is_empty() {
-            logging::respond(records, (&method, &uri, version), &mut response);
+            bucket_log::respond(records, (&method, &uri, version), &mut response);
         }
         add_id(&mut response, &id);
         if kept {

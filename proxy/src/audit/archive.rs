@@ -16,10 +16,8 @@ use kodiak_storage_api::{ListQuery, ObjectPath, PolicyIndex};
 use serde::Serialize;
 
 use super::query::Query;
-use crate::store::{NewObject, Precondition, Store, StoreError};
+use crate::store::{AUDIT_ACCOUNT as ACCOUNT, NewObject, Precondition, Store, StoreError};
 
-/// Clients cannot reach an account that begins with a dot.
-pub(crate) const ACCOUNT: &str = ".audit";
 const CONTAINER: &str = "entries";
 const MINUTE_MICROS: u64 = 60_000_000;
 const CONCURRENCY: usize = 8;

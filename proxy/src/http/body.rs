@@ -1,39 +1,18 @@
-//! Bodies in and out.
+//! The body of a request.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, TryStreamExt};
 use http_body::{Body, Frame, SizeHint};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Empty, Full, StreamBody};
+use http_body_util::{BodyExt, Full};
 use metrics::Counter;
 use tokio::sync::mpsc;
 use tokio::time::Sleep;
 
 use crate::observe::record::Handle;
 use crate::rate_limits::Throttled;
-use crate::store::StoreError;
-
-/// The body of an answer.
-pub type ResponseBody = UnsyncBoxBody<Bytes, StoreError>;
-
-/// No body.
-pub fn empty() -> ResponseBody {
-    Empty::new().map_err(|never| match never {}).boxed_unsync()
-}
-
-/// A body that is in memory.
-pub fn full(bytes: impl Into<Bytes>) -> ResponseBody {
-    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
-}
-
-/// A body that is made while it is sent. Its length goes into `Content-Length`.
-pub fn streamed(stream: impl Stream<Item = Result<Bytes, StoreError>> + Send + 'static) -> ResponseBody {
-    StreamBody::new(stream.map_ok(Frame::data)).boxed_unsync()
-}
 
 /// Why a request's body cannot be read on.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,9 +2,7 @@
 
 mod body;
 mod buffered;
-mod client;
 mod conditions;
-mod date;
 mod expiry;
 pub(crate) mod form;
 mod payload;
@@ -13,29 +11,22 @@ mod range;
 mod text;
 
 use std::borrow::Cow;
-use std::net::SocketAddr;
 
 use async_trait::async_trait;
+pub(crate) use kodiak_store::request::{Client, has_header};
+pub use kodiak_store::request::{
+    RequestContext, ResponseBody, empty, full, header, http_date, iso_date, parse_http_date, streamed,
+};
+pub use kodiak_store::store::Payload;
 
-pub use body::{RequestBody, RequestBodyError, ResponseBody, empty, full, streamed};
-pub(crate) use client::Client;
+pub use body::{RequestBody, RequestBodyError};
 pub use conditions::{Conditions, Decision, etags};
-pub use date::{http_date, iso_date, parse_http_date};
 pub use expiry::expires_at;
 pub(crate) use expiry::{EXPIRY_HEADERS, has_expiry};
-pub use payload::{Payload, PayloadError, payload};
+pub use payload::{PayloadError, payload};
 pub(crate) use progress::Progress;
 pub use range::{Ranges, RequestedRanges};
 pub(crate) use text::{decode_text, decode_text_as};
-
-/// What the server knows of a request besides its message.
-#[derive(Clone, Debug)]
-pub struct RequestContext {
-    /// Goes into the answer and every log line: `tx`, random hex, and the time in hex.
-    pub id: String,
-    /// The client.
-    pub peer: SocketAddr,
-}
 
 /// A protocol: Swift or S3.
 #[async_trait]
@@ -83,27 +74,6 @@ pub fn value_bytes(stored: &str) -> Cow<'_, [u8]> {
         None => stored.as_bytes().into(),
         Some(bytes) => bytes.chars().filter_map(|byte| u8::try_from(byte).ok()).collect(),
     }
-}
-
-/// The value of a header, if it is there and is text.
-pub fn header<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a str> {
-    std::str::from_utf8(find_header(headers, name)?.as_bytes()).ok()
-}
-
-/// Whether a header is present.
-pub(crate) fn has_header(headers: &http::HeaderMap, name: &str) -> bool {
-    find_header(headers, name).is_some()
-}
-
-/// A request is searched for dozens of absent headers. With few headers, a scan is faster than parsing and hashing
-/// each name.
-fn find_header<'a>(headers: &'a http::HeaderMap, name: &str) -> Option<&'a http::HeaderValue> {
-    const FEW: usize = 12;
-    if headers.keys_len() > FEW {
-        return headers.get(name);
-    }
-    let is_named = |key: &str| key == name || key.eq_ignore_ascii_case(name);
-    headers.get(headers.keys().find(|key| is_named(key.as_str()))?)
 }
 
 /// The token of an `Authorization: Bearer` header.

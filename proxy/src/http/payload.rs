@@ -13,7 +13,7 @@ use http::response::Builder;
 use http::{Response, StatusCode};
 use rand::RngCore;
 
-use super::{Ranges, ResponseBody, empty, full, streamed};
+use super::{Payload, Ranges, ResponseBody, empty, full, streamed};
 use crate::store::{ByteStream, StoreError};
 
 /// Why an answer with bytes cannot begin.
@@ -25,16 +25,6 @@ pub enum PayloadError {
     /// One of its headers cannot be one.
     #[error(transparent)]
     Http(#[from] http::Error),
-}
-
-/// Bytes that can be read by range: an object, or the segments of a large one.
-pub trait Payload: Send + Sync {
-    /// Bytes in all.
-    fn length(&self) -> u64;
-    /// The bytes of a range, if they are in memory.
-    fn in_memory(&self, range: Range<u64>) -> Option<Bytes>;
-    /// The bytes of a range.
-    fn stream(&self, range: Range<u64>) -> ByteStream;
 }
 
 /// Completes an answer that has its other headers: status, lengths, ranges and body. With `head`, the

@@ -90,7 +90,7 @@ pub fn policy(body: &[u8]) {
     if let Ok((policy, stored)) = super::policy::parse_body(body, "b") {
         assert_eq!(Policy::decode(&stored).map(|stored| stored.is_public()), Ok(policy.is_public()));
     }
-    let _ = super::keys::Terms::parse(body);
+    let _ = super::keys::parse_terms(body);
 }
 
 /// The file of `kodiak apply`.
@@ -105,5 +105,5 @@ pub fn encryption(data: &[u8]) {
 
 /// An identity or trust policy, a session token, stored IAM records, or IAM requests with one on each line.
 pub fn iam(data: &[u8]) {
-    super::iam::fuzzing::run(data);
+    kodiak_iam::fuzzing::run(data);
 }

@@ -35,7 +35,6 @@ mod operation;
 mod options;
 mod paging;
 mod policy;
-mod query;
 mod quota;
 mod remote;
 mod response;
@@ -55,9 +54,11 @@ use async_trait::async_trait;
 use http::header::{CONNECTION, EXPECT};
 use http::{HeaderName, HeaderValue, Method, Request, Response};
 use kodiak_auth::Authenticator;
+use kodiak_aws::query;
+use kodiak_iam::Iam;
+use kodiak_transfer::Transfers;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::remote::digest::digest;
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody};
 use crate::observe::{Observer, TOP_ROUTE, TRACE_ROUTE, USAGE_ROUTE};
 use crate::store::SharedStore;
@@ -74,8 +75,10 @@ pub use access::explain::ROUTE as EXPLAIN_ROUTE;
 pub use apply::{ApplyError, ApplyReport, Declaration, ROUTE as APPLY_ROUTE, SecretSource};
 pub use auth::caller::Caller;
 pub use auth::client::AdminClient;
-pub use iam::{CHECK_ACCESS_ROUTE, CREDENTIALS_ROUTE, IMPORT_USERS_ROUTE, Issuers, WebTokenError};
-pub use keys::{KeyLimits, LimitedKey, ROUTE as KEYS_ROUTE, limited_keys_of_other_access_keys};
+pub use iam::{CHECK_ACCESS_ROUTE, CREDENTIALS_ROUTE, IMPORT_USERS_ROUTE};
+pub use keys::ROUTE as KEYS_ROUTE;
+pub use kodiak_iam::limited::{KeyLimits, LimitedKey, limited_keys_of_other_access_keys};
+pub use kodiak_iam::{Issuers, WebTokenError};
 pub use minio::HealthCheck;
 pub use moves::ROUTE as MOVE_ROUTE;
 pub use remote::{Remote, Transport};
@@ -120,10 +123,11 @@ impl Default for S3Settings {
 /// The S3 API over a store.
 pub struct S3Front {
     store: SharedStore,
+    transfers: Transfers,
     authenticator: Arc<dyn Authenticator>,
     settings: S3Settings,
     keys: SigningKeys,
-    iam: iam::State,
+    iam: Iam,
     websites: OnceLock<WebsiteSettings>,
     website_hosts: OnceLock<BTreeMap<String, String>>,
     health: OnceLock<Arc<dyn HealthCheck>>,
@@ -140,11 +144,12 @@ impl S3Front {
         settings: S3Settings,
     ) -> Arc<S3Front> {
         Arc::new(S3Front {
+            transfers: Transfers::of(&store),
+            iam: Iam::new(store.clone(), authenticator.clone(), settings.region.clone()),
             store,
             authenticator,
             settings,
             keys: SigningKeys::default(),
-            iam: iam::State::default(),
             websites: OnceLock::new(),
             website_hosts: OnceLock::new(),
             health: OnceLock::new(),

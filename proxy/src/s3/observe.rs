@@ -11,7 +11,7 @@ use super::S3Front;
 use super::access::split_qualified;
 use super::call::{Call, bucket_of_host};
 use super::error::{Answer, S3Error};
-use super::keys::routes::json;
+use super::keys::json;
 use super::operation::Operation;
 use crate::http::{RequestBody, header};
 use crate::observe::{Observer, TOP_ROUTE, TRACE_ROUTE, USAGE_ROUTE, UsageError, record};

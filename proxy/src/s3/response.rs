@@ -1,9 +1,8 @@
 //! Elements and responses that several operations share.
 
 use http::{Response, StatusCode};
-use kodiak_storage_api::Timestamp;
+pub(super) use kodiak_store::request::{exact_millis, iso_millis};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use time::OffsetDateTime;
 
 use super::S3Front;
 use super::call::{Call, bucket_of_host};
@@ -41,21 +40,6 @@ impl S3Front {
 /// A name, percent-encoded if that was asked for.
 pub(super) fn encoded(text: &str, url: bool) -> std::borrow::Cow<'_, str> {
     if url { utf8_percent_encode(text, URL).to_string().into() } else { text.into() }
-}
-
-/// ISO 8601 with milliseconds.
-pub(super) fn iso_millis(at: Timestamp) -> String {
-    // Rounded up to seconds, as Last-Modified is: clients compare the two.
-    exact_millis(at.micros().div_ceil(1_000_000) * 1000)
-}
-
-/// ISO 8601 for milliseconds since 1970.
-pub(super) fn exact_millis(millis: u64) -> String {
-    let (seconds, millis) = (millis / 1000, millis % 1000);
-    let Ok(at) = OffsetDateTime::from_unix_timestamp(seconds as i64) else { return String::new() };
-    let (hour, minute, second) = at.to_hms();
-    let (year, month, day) = at.to_calendar_date();
-    format!("{year:04}-{:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z", u8::from(month))
 }
 
 /// 204.

@@ -15,7 +15,7 @@ use crate::s3::S3Front;
 use crate::s3::auth::Holder;
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
-use crate::s3::keys::routes::json;
+use crate::s3::keys::json;
 use crate::store::{OpenObject, is_delete_marker};
 
 /// The query parameter that selects the route.
@@ -167,7 +167,9 @@ impl S3Front {
         };
         let holder = match (caller, question.session_token.as_deref()) {
             ("anonymous", None) => return Ok(Holder::default()),
-            (name, None) if name.contains('/') => self.named_holder(&asker.principal.account, name).await?,
+            (name, None) if name.contains('/') => {
+                self.iam.named_holder(&asker.principal.account, name).await?
+            }
             (access_key, token) => match self.key_holder(access_key, token).await {
                 Err(error) if error.code == "InvalidAccessKeyId" && token.is_none() => None,
                 found => Some(found?.1),

@@ -30,7 +30,7 @@ use super::auth::sigv4::Payload;
 use super::auth::{Holder, Sender};
 use super::call::Call;
 use super::error::{Answer, S3Error};
-use super::keys::routes::json as respond;
+use super::keys::json as respond;
 use crate::http::RequestBody;
 use run::Trigger;
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use http::{Method, StatusCode};
 use kodiak_storage_api::{Directory, HeaderValue, Timestamp};
+use kodiak_transfer::{Replication, Rules};
 use tokio::time::timeout;
 
 use super::ledger::{Origin, OwnedSettings};
@@ -29,7 +30,7 @@ use crate::s3::iam::declared::IamPlan;
 use crate::s3::lifecycle::Lifecycle;
 use crate::s3::storage_class::policy_of;
 use crate::store::encryption::{BucketEncryption, Scheme};
-use crate::store::transfer::{Replication, Rules, is_importing};
+use crate::store::transfer::is_importing;
 use crate::store::{
     BucketNames, BucketSetting, EventRules, Location, Versioning, data_policy, has_policy, refuse_suspension,
 };
@@ -442,7 +443,7 @@ async fn probe(front: &S3Front, plan: &BucketPlan<'_>) -> Result {
             is_missing || is_unversioned,
             &format!("The destination {name} must exist and have versioning."),
         )?;
-        Ok(front.store.check_target(&plan.after, rules, is_kodiak).await?)
+        Ok(front.transfers.check_target(&plan.after, rules, is_kodiak).await?)
     };
     timeout(REMOTE_TIMEOUT, inspect).await.unwrap_or_else(|_| Err(S3Error::unavailable()))
 }

@@ -73,7 +73,7 @@ impl S3Front {
         trigger: Trigger<'_>,
     ) -> Result<ApplyReport> {
         let has_one_node = self.store.current_map().has_one_node();
-        let advance = |ledger: &Ledger| ledger.advance(file, trigger, has_one_node);
+        let advance = |ledger: &Ledger| super::ledger::advance(ledger, file, trigger, has_one_node);
         for _ in 0..ATTEMPTS {
             let snapshot = self.wait_for_writer(call.account(), file, &advance).await?;
             let mut report = ApplyReport::default();

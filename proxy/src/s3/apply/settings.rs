@@ -2,6 +2,7 @@
 
 use http::{HeaderName, HeaderValue};
 use kodiak_storage_api::Directory;
+use kodiak_transfer::{Replication, Rules};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -21,7 +22,6 @@ use crate::s3::website::Website;
 use crate::s3::xml::Xml;
 use crate::s3::{S3Front, encryption, lock, logging, notification, policy, tags, transfer};
 use crate::store::encryption::BucketEncryption;
-use crate::store::transfer::{Replication, Rules};
 use crate::store::{
     BucketNames, BucketSetting, ENABLED, EventRules, LockConfiguration, LockMode, Period, Versioning,
 };

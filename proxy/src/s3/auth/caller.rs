@@ -40,7 +40,7 @@ fn refusal(error: S3Error) -> AuthError {
 impl S3Front {
     /// The secrets that a long-term access key accepts now. There are several while the root key pair changes.
     pub async fn accepted_secrets(&self, access_key: &str) -> Result<Vec<Secret>, AuthError> {
-        let (current, _) = self.long_term_key(access_key).await.map_err(refusal)?;
+        let (current, _) = self.iam.long_term_key(access_key).await.map_err(refusal)?;
         let old = self.authenticator.old_secrets(access_key).await;
         Ok(std::iter::once(current).chain(old).collect())
     }

@@ -13,37 +13,18 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use http::request::Parts;
-use kodiak_auth::{AuthError, Credential, Principal, Request, Secret};
+use kodiak_auth::{AuthError, Principal, Request, Secret};
 
 use super::S3Front;
 use super::call;
 use super::error::S3Error;
-use crate::access::Requester;
 use crate::http::header;
 use crate::policy::{Identity, Scope, Signature, SignaturePlace};
 use crate::rate_limits;
+pub(super) use kodiak_iam::Holder;
 use sigv4::{Claim, Payload, Verified};
 
 pub(super) const SESSION_TOKEN: &str = "x-amz-security-token";
-
-/// The user or role behind an access key, and the key's limits.
-#[derive(Default)]
-pub(super) struct Holder {
-    pub(super) principal: Principal,
-    pub(super) scope: Option<Arc<Scope>>,
-    pub(super) identity: Option<Arc<Identity>>,
-}
-
-impl Holder {
-    pub(super) fn requester(&self) -> Requester<'_> {
-        let (scope, identity) = (self.scope.as_deref(), self.identity.as_deref());
-        Requester { principal: Some(&self.principal), scope, identity, ..Requester::default() }
-    }
-
-    pub(super) fn of(principal: Principal) -> Holder {
-        Holder { principal, scope: None, identity: None }
-    }
-}
 
 /// The session token in a request's headers or query.
 pub(super) fn session_token<'a>(parts: &'a Parts, query: &'a [(String, String)]) -> Option<&'a str> {
@@ -119,7 +100,7 @@ impl S3Front {
             let bucket = call::bucket_of_host(host, &self.settings.domains);
             let verify =
                 |secret: &Secret| claim.verify(parts, query, bucket.as_deref(), (secret, self.store.now()));
-            self.verify_with(&claim.access_key, secret, verify).await?;
+            self.iam.verify_with(&claim.access_key, secret, verify).await?;
             let place = if claim.is_presigned() { SignaturePlace::Query } else { SignaturePlace::Header };
             let signature = Signature { v4: false, place, signed_at: None };
             let sender = Sender::of(holder, Some(signature));
@@ -128,7 +109,7 @@ impl S3Front {
             let (secret, holder) = self.key_holder(&claim.access_key, session_token(parts, query)).await?;
             let now = (self.required_region(), self.store.now());
             let verify = |secret: &Secret| claim.verify(parts, secret, &self.keys, now);
-            let (_, verified) = self.verify_with(&claim.access_key, secret, verify).await?;
+            let (_, verified) = self.iam.verify_with(&claim.access_key, secret, verify).await?;
             let merged = presigned::merge_v4(parts, query)?;
             let payload = match claim.payload {
                 Payload::Unsigned if merged => sigv4::optional_payload(parts)?,
@@ -146,21 +127,18 @@ impl S3Front {
         Ok(sender)
     }
 
-    /// Tries the key's current secret, and then its old ones that are still valid. Returns the one that fits.
-    pub(super) async fn verify_with<T>(
+    /// Keystone's users choose the names of their EC2 credentials. One must not hide an imported key from a node whose
+    /// copy of the index is out of date.
+    pub(super) async fn authenticate_again(
         &self,
-        access_key: &str,
-        secret: Secret,
-        verify: impl Fn(&Secret) -> Result<T, S3Error>,
-    ) -> Result<(Secret, T), S3Error> {
-        let error = match verify(&secret) {
-            Ok(verified) => return Ok((secret, verified)),
-            Err(error) => error,
-        };
-        let old = self.authenticator.old_secrets(access_key).await;
-        old.into_iter()
-            .find_map(|secret| verify(&secret).ok().map(|verified| (secret, verified)))
-            .ok_or(error)
+        parts: &mut Parts,
+        query: &[(String, String)],
+        error: S3Error,
+    ) -> Result<Sender, S3Error> {
+        if error.code == "SignatureDoesNotMatch" && self.iam.has_imported_keys().await {
+            return self.authenticate(parts, query).await.or(Err(error));
+        }
+        Err(error)
     }
 
     async fn token_holder(&self, token: &str, method: &str) -> Result<Principal, S3Error> {
@@ -185,47 +163,20 @@ impl S3Front {
         access_key: &str,
         token: Option<&str>,
     ) -> Result<(Secret, Holder), S3Error> {
-        let found = match self.session(access_key, token).await {
+        let found = match self.iam.session(access_key, token).await {
             Ok(Some(session)) => {
                 if let Some(origin) = session.origin_key() {
                     rate_limits::note_access_key(origin);
                 }
-                Box::pin(self.session_holder(&session)).await
+                Box::pin(self.iam.session_holder(&session)).await
             }
             Ok(None) => {
                 rate_limits::note_access_key(access_key);
-                self.long_term_key(access_key).await
+                self.iam.long_term_key(access_key).await
             }
             Err(error) => Err(error),
         };
         super::observe::access_key(access_key, found.is_ok());
         found
-    }
-
-    pub(super) async fn long_term_key(&self, access_key: &str) -> Result<(Secret, Holder), S3Error> {
-        if let Some(number) = self.likely_account(access_key)
-            && let Some(found) = Box::pin(self.user_key(number, access_key)).await?
-        {
-            return Ok(found);
-        }
-        let (Credential { secret, principal }, scope) = match self.limited_key(access_key).await? {
-            Some((credential, scope)) => (credential, Some(scope)),
-            None => match self.credential(access_key).await {
-                Ok(credential) => (credential, None),
-                Err(error) => return Box::pin(self.imported_key(access_key, error)).await,
-            },
-        };
-        Ok((secret, Holder { principal, scope, identity: None }))
-    }
-
-    pub(super) async fn credential(&self, access_key: &str) -> Result<Credential, S3Error> {
-        match self.authenticator.credential(access_key).await {
-            Ok(credential) => Ok(credential),
-            Err(AuthError::Invalid) => Err(S3Error::no_such_access_key().with("AWSAccessKeyId", access_key)),
-            Err(AuthError::Unavailable(why)) => {
-                tracing::warn!(why, "identity service unavailable");
-                Err(S3Error::unavailable())
-            }
-        }
     }
 }

@@ -4,6 +4,8 @@ pub(super) mod configuration;
 mod list;
 mod list_metadata;
 mod list_versions;
+#[cfg(test)]
+mod tests;
 mod versioning;
 
 use std::sync::Arc;

@@ -6,7 +6,7 @@ pub(super) mod configuration;
 mod keyring;
 mod request;
 
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response};
 use kodiak_storage_api::{Directory, ObjectRecord};
 
 use super::S3Front;
@@ -25,21 +25,6 @@ use request::{
 const KEY_VERSION: &str = "x-kodiak-key-version";
 /// How responses name the default key.
 const DEFAULT_KEY_ID: &str = "alias/aws/s3";
-
-impl From<KeyError> for S3Error {
-    fn from(error: KeyError) -> S3Error {
-        match error {
-            KeyError::Store(error) => error.into(),
-            KeyError::NoSuchKey(_) => {
-                S3Error::new(StatusCode::BAD_REQUEST, "KMS.NotFoundException", error.to_string())
-            }
-            KeyError::Unavailable(reason) => {
-                S3Error::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", KeyError::report(&reason))
-            }
-            _ => S3Error::invalid_request(error.to_string()),
-        }
-    }
-}
 
 impl S3Front {
     /// The key of a new object or multipart upload: as the request says, or else the bucket, or else the settings.

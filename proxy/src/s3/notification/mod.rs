@@ -13,18 +13,12 @@ use super::call::Call;
 use super::error::{Answer, S3Error};
 use crate::http::{RequestBody, empty};
 use crate::store::{
-    Actor, Announced, ChangeError, DestinationKind, EventAction, EventRule, EventRules, StoreError,
+    Actor, Announced, DestinationKind, EventAction, EventRule, EventRules, StoreError,
 };
 
 const SKIP_VALIDATION: &str = "x-amz-skip-destination-validation";
 /// The longest stored configuration. It is part of the bucket's record, which every request reads.
 pub(super) const MAX_STORED: usize = 32 << 10;
-
-impl ChangeError for S3Error {
-    fn is_in_doubt(&self) -> bool {
-        self.status.is_server_error() && self.code != "NotImplemented"
-    }
-}
 
 /// Tools such as Terraform recognise this message.
 fn unusable(rule: &EventRule, why: &str) -> S3Error {

@@ -4,6 +4,7 @@ use http::HeaderValue;
 use http::header::{ACCEPT_RANGES, ETAG, LAST_MODIFIED};
 use http::response::Builder;
 use kodiak_storage_api::{ObjectRecord, Row, Timestamp};
+pub(in crate::s3) use kodiak_store::checksum::CHECKSUM_TYPE;
 
 use crate::http::{expires_at, http_date, value_bytes};
 use crate::s3::call::Call;
@@ -19,8 +20,6 @@ const MAX_METADATA: usize = 2048;
 /// Headers that are kept as they come.
 pub(in crate::s3) const KEPT: [&str; 5] =
     ["cache-control", "content-disposition", "content-language", "expires", "x-robots-tag"];
-/// Whether a checksum is of the whole or of the parts' checksums.
-pub(in crate::s3) const CHECKSUM_TYPE: &str = "x-object-sysmeta-s3-checksum-type";
 /// The checksums of the parts of an object with a composite checksum, separated by commas.
 pub(in crate::s3) const PART_CHECKSUMS: &str = "x-object-sysmeta-s3-checksum-parts";
 

@@ -192,7 +192,7 @@ impl S3Front {
             let (secret, holder) = self.key_holder(access_key, fields.get(SESSION_TOKEN)).await?;
             let given = STANDARD.decode(fields.get("signature").ok_or_else(missing)?).unwrap_or_default();
             let verify = |secret: &Secret| same_signature(&sha1_mac(secret, policy), &given);
-            self.verify_with(access_key, secret, verify).await?;
+            self.iam.verify_with(access_key, secret, verify).await?;
             return Ok(Sender::of(holder, signature(false)));
         }
         let scope = fields.get("x-amz-credential").ok_or_else(missing)?;
@@ -211,7 +211,7 @@ impl S3Front {
             let key = self.keys.get(access_key, secret, date, region);
             same_signature(&sign(&key, policy.as_bytes()), &given)
         };
-        self.verify_with(access_key, secret, verify).await?;
+        self.iam.verify_with(access_key, secret, verify).await?;
         Ok(Sender::of(holder, signature(true)))
     }
 }

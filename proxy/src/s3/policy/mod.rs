@@ -15,12 +15,6 @@ use crate::store::BucketSetting;
 /// The largest request body, including white space.
 const MAX_BODY: usize = 8 * MAX_BYTES;
 
-impl From<Malformed> for S3Error {
-    fn from(Malformed(why): Malformed) -> S3Error {
-        S3Error::new(StatusCode::BAD_REQUEST, "MalformedPolicy", why)
-    }
-}
-
 impl S3Front {
     pub(super) async fn get_policy(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
@@ -43,7 +37,7 @@ impl S3Front {
             ));
         }
         self.store.require_upgraded("bucket policies").await?;
-        Box::pin(self.refuse_unmatched_denials(&policy, call.policy.as_deref(), &call.principal)).await?;
+        Box::pin(self.iam.refuse_unmatched_denials(&policy, call.policy.as_deref(), &call.principal)).await?;
         if policy.allows_anonymous() {
             self.claim_name(call).await?;
         }

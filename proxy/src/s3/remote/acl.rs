@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use http::{Method, Response};
+use kodiak_transfer::TransferError;
 use serde::Deserialize;
 
 use super::bucket::{Bucket, Object};
 use super::client::{document, succeeded};
 use super::{Result, error_code, failure};
 use crate::http::header;
-use crate::store::transfer::TransferError;
 
 fn enforces_acls(response: &Response<Bytes>) -> bool {
     // Ceph's request IDs are `txNUMBER-TIME-INSTANCE-ZONE`. Older releases send no `Server`.

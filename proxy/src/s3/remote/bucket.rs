@@ -5,20 +5,18 @@ use std::ops::Range;
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response, StatusCode};
+use kodiak_transfer::{Attached, Content, RemoteBucket, RemotePage, RemoteQuery, TransferError};
 use serde::Deserialize;
 
 use super::client::{ErrorXml, Pairs, READ_TIMEOUT, collect, document, succeeded, target};
-use super::digest::{digest, has_digest_etag};
 use super::download::Download;
+use super::metadata::has_digest_etag;
 use super::seaweedfs::{is_normalized_away, is_seaweedfs};
 use super::upload::split;
 use super::{Client, Result, error_code, failure};
 use crate::http::{ResponseBody, header};
 use crate::store::ByteStream;
-use crate::store::transfer::{
-    Attached, Check, Content, Description, Digest, Listed, Offer, Outcome, RemoteBucket, RemotePage,
-    RemoteQuery, TransferError,
-};
+use crate::store::transfer::{Check, Description, Digest, Listed, Offer, Outcome, digest};
 
 /// MinIO's code for `.` or `..` between slashes, in the path or in any parameter.
 pub(super) const DOT_COMPONENT: &str = "XMinioInvalidResourceName";

@@ -12,6 +12,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response};
 use http_body_util::BodyExt;
 use kodiak_storage_api::Clock;
+use kodiak_transfer::{Link, TransferError};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
@@ -23,7 +24,6 @@ use crate::http::{ResponseBody, empty, full, header, streamed};
 use crate::s3::access::split_qualified;
 use crate::s3::auth::sigv4::Verified;
 use crate::s3::xml;
-use crate::store::transfer::{Link, TransferError};
 use crate::store::{ByteStream, StoreError};
 
 /// The longest silence during a read, for which a client may be waiting.

@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::{Method, Response, StatusCode};
+use kodiak_transfer::TransferError;
 use serde::Deserialize;
 
 use super::bucket::{Bucket, Object};
@@ -14,7 +15,7 @@ use super::upload::MAX_PARTS;
 use super::{Client, Result, failure};
 use crate::http::{ResponseBody, header};
 use crate::s3::xml;
-use crate::store::transfer::{Description, TransferError};
+use crate::store::transfer::{Description, adds_up};
 use crate::store::{ByteStream, StoreError};
 
 const HEADS_AT_ONCE: usize = 8;
@@ -135,10 +136,6 @@ struct PartsXml {
 struct PartXml {
     part_number: u32,
     size: u64,
-}
-
-pub(super) fn adds_up(parts: &[u64], size: u64) -> bool {
-    parts.iter().try_fold(0u64, |sum, part| sum.checked_add(*part)) == Some(size)
 }
 
 /// `None` if the store refuses the request for good.

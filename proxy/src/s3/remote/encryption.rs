@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
+use kodiak_transfer::Loss;
 
 use super::bucket::Bucket;
 use super::metadata::ENCRYPTION;
 use super::{Result, error_code, failure};
-use crate::store::transfer::{Description, Loss};
+use crate::store::transfer::Description;
 
 /// Without a key manager, MinIO responds with 501 and Ceph with 400.
 fn may_lack_encryption(response: &Response<Bytes>) -> bool {

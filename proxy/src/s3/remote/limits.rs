@@ -1,10 +1,10 @@
 //! What the operator allows Kodiak to do with a remote's key.
 
 use http::Method;
+use kodiak_transfer::TransferError;
 use percent_encoding::percent_decode_str;
 
 use super::Result;
-use crate::store::transfer::TransferError;
 
 #[derive(Default)]
 pub(super) struct Limits {

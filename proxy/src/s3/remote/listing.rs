@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Method, Response};
+use kodiak_transfer::{RemoteBucket, RemotePage, RemoteQuery, TransferError};
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -17,7 +18,7 @@ use super::{Result, error_code, failure, metadata};
 use crate::http::header;
 use crate::s3::lock::parse_date;
 use crate::s3::xml;
-use crate::store::transfer::{Description, Listed, RemoteBucket, RemotePage, RemoteQuery, TransferError};
+use crate::store::transfer::{Description, Listed};
 
 /// The request header that asks a Kodiak for the ids that its `null` versions have in Swift.
 pub(in crate::s3) const NULL_IDS: &str = "x-kodiak-null-ids";

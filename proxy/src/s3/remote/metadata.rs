@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use http::{HeaderMap, Method, StatusCode};
+use kodiak_transfer::TransferError;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ use crate::s3::object::metadata::{KEPT, keep_checksum};
 use crate::s3::tags;
 use crate::s3::website::{REDIRECT_HEADER, STORED_REDIRECT};
 use crate::s3::xml::Xml;
-use crate::store::transfer::{Description, TransferError};
+use crate::store::transfer::{Description, etag_parts};
 use crate::store::{LockMode, NewObject, ObjectLock, Retention};
 
 pub(super) const ENCRYPTION: &str = "x-amz-server-side-encryption";
@@ -299,4 +300,14 @@ impl Bucket {
 fn stricter(old: Retention, new: Retention) -> Retention {
     let mode = if old.mode == LockMode::Compliance { old.mode } else { new.mode };
     Retention { mode, until: old.until.max(new.until) }
+}
+
+/// Whether the response's ETag, if it differs from the MD5 of the content or of its parts, shows damage.
+pub(super) fn has_digest_etag(headers: &HeaderMap, etag: &str) -> bool {
+    match (header(headers, ENCRYPTION), etag_parts(etag)) {
+        (None, Some(_)) => true,
+        // Other stores make no such promise. A Kodiak keeps the ETag of an object that it imported from SSE-KMS.
+        (Some("AES256"), Some(0)) => matches!(header(headers, "server"), Some("AmazonS3" | "MinIO")),
+        _ => false,
+    }
 }

@@ -6,7 +6,6 @@
 mod acl;
 mod bucket;
 mod client;
-pub(super) mod digest;
 mod download;
 mod encryption;
 mod limits;
@@ -26,6 +25,7 @@ use async_trait::async_trait;
 use http::{Request, Response};
 use kodiak_auth::Secret;
 use kodiak_storage_api::Clock;
+use kodiak_transfer::{Address, Link, RemoteBucket, Remotes, TransferError};
 use parking_lot::RwLock;
 use quick_cache::sync::Cache;
 use tokio::sync::watch;
@@ -37,7 +37,6 @@ pub(super) use replica::ROUTE as REPLICA_ROUTE;
 use super::S3Front;
 use super::auth::outgoing::Signer;
 use crate::http::ResponseBody;
-use crate::store::transfer::{Address, Link, RemoteBucket, Remotes, TransferError};
 
 type Result<T, E = TransferError> = std::result::Result<T, E>;
 
@@ -195,7 +194,7 @@ impl S3Front {
         if self.remotes.set(registry.clone()).is_err() {
             return;
         }
-        self.store.run_transfers(registry, stop);
+        self.transfers.run_transfers(registry, stop);
         // On a node without a listener, nothing else keeps the front alive.
         let (front, mut stop) = (self.clone(), stop.clone());
         tokio::spawn(async move {
@@ -208,7 +207,7 @@ impl S3Front {
     pub fn replace_remotes(&self, remotes: BTreeMap<String, Remote>) {
         if let Some(registry) = self.remotes.get() {
             *registry.remotes.write() = shared(remotes);
-            self.store.restart_transfers();
+            self.transfers.restart_transfers();
         }
     }
 

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{Method, Response, StatusCode};
 use kodiak_storage_api::Directory;
+use kodiak_transfer::{Attached, Peer, Replication, TransferError, identity, is_identity};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
@@ -33,9 +34,7 @@ use crate::s3::auth::sigv4::{Verified, sign};
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::{S3Front, audit};
-use crate::store::transfer::{
-    Attached, Offer, Outcome, Peer, Replication, TransferError, identity, is_identity, is_replica,
-};
+use crate::store::transfer::{Offer, Outcome, is_replica};
 use crate::store::{BucketSetting, ByteStream, LockConfiguration, StoreError};
 
 pub(in crate::s3) const ROUTE: &str = "kodiak-replica";
@@ -227,12 +226,12 @@ impl S3Front {
         }
         let peer = peer(call)?;
         if is_check {
-            self.store.check_replica(&bucket, peer).await?;
+            self.transfers.check_replica(&bucket, peer).await?;
             return to_json(&serde_json::json!({}));
         }
-        let incarnation = self.store.attach_replica(&bucket, peer).await?;
+        let incarnation = self.transfers.attach_replica(&bucket, peer).await?;
         if call.has("claim") {
-            self.store.claim_replica(&bucket, peer).await?;
+            self.transfers.claim_replica(&bucket, peer).await?;
         }
         to_json(&Attached {
             incarnation,
@@ -274,7 +273,7 @@ impl S3Front {
         }
         let content =
             call.has("content").then(|| reader.into_content(offer.description.size, &call.verified));
-        to_json(&self.store.receive(call, peer(call)?, bucket, offer, content).await?)
+        to_json(&self.transfers.receive(call, peer(call)?, bucket, offer, content).await?)
     }
 
     fn permit_replication(&self, call: &Call, action: Action, key: &str) -> Result<(), S3Error> {

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use http::HeaderMap;
+use kodiak_transfer::{RemotePage, RemoteQuery, TransferError};
 
 use super::Result;
 use super::bucket::Bucket;
 use super::listing::{MAX_PAGE, Start, parse_page, parse_token};
 use crate::http::header;
-use crate::store::transfer::{Listed, RemotePage, RemoteQuery, TransferError};
+use crate::store::transfer::Listed;
 
 /// By name. A common prefix is `None`.
 type Entries = BTreeMap<String, Option<Listed>>;

@@ -7,6 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http::Method;
 use http_body_util::BodyExt;
 use kodiak_auth::{ClusterSecret, FixedUser, FixedUsers, TokenLife};
+use kodiak_transfer::RemoteQuery;
 use parking_lot::Mutex;
 
 use super::bucket::Bucket;
@@ -16,7 +17,7 @@ use crate::http::{Front, RequestBody, RequestContext, full, streamed};
 use crate::s3::auth::sigv4::Verified;
 use crate::s3::{KEYS_ROUTE, LimitedKey, S3Settings};
 use crate::store::fixture::Fixture;
-use crate::store::transfer::{Description, RemoteQuery};
+use crate::store::transfer::Description;
 use crate::store::{ByteStream, LockMode, ObjectLock, Retention, StoreError};
 
 enum Fault {

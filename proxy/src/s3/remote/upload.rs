@@ -8,18 +8,17 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{HeaderMap, Method, Response};
+use kodiak_transfer::{Content, TransferError};
 use md5_simd::Md5;
 use serde::Deserialize;
 
 use super::bucket::Bucket;
 use super::client::{ErrorXml, Pairs, UNSIGNED, document, succeeded, target};
-use super::digest::has_digest_etag;
-use super::download::adds_up;
-use super::metadata::{etag, upload_headers};
+use super::metadata::{etag, has_digest_etag, upload_headers};
 use super::{Client, Result, error_code};
 use crate::s3::body::MAX_PUT;
 use crate::s3::xml::Xml;
-use crate::store::transfer::{Content, Description, TransferError, etag_parts};
+use crate::store::transfer::{Description, adds_up, etag_parts};
 use crate::store::{ByteStream, StoreError};
 
 pub(super) const MAX_PARTS: usize = 10_000;

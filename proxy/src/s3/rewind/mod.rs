@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::S3Front;
 use super::call::{Call, MAX_KEY};
 use super::error::{Answer, S3Error};
-use super::keys::routes::json;
+use super::keys::json;
 use super::operation::Operation;
 use crate::http::RequestBody;
 use crate::store::Versioning;

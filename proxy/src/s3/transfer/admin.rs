@@ -5,6 +5,7 @@ use std::sync::Arc;
 use http::Method;
 use kodiak_listener::audit;
 use kodiak_storage_api::Directory;
+use kodiak_transfer::{Approval, Loss, Replication};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -16,7 +17,7 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::{Answer, S3Error};
 use crate::store::is_user_account;
-use crate::store::transfer::{Approval, Loss, Replication, is_replica};
+use crate::store::transfer::is_replica;
 
 const MAX_BODY: usize = 64 << 10;
 /// The actions that change something, and their names in the audit trail.
@@ -135,7 +136,7 @@ impl S3Front {
             "scan" => Box::pin(self.record_scan(call, parse(&body)?)).await,
             "refused-remotes" => {
                 let request: StatusRequest = parse(&body)?;
-                let mut refused = Box::pin(self.store.refused_imports()).await?;
+                let mut refused = Box::pin(self.transfers.refused_imports()).await?;
                 refused.retain(|(account, _)| request.account.as_ref().is_none_or(|named| named == account));
                 respond(refused)
             }
@@ -171,7 +172,7 @@ impl S3Front {
             Some(name) => Some(self.managed_bucket(call, named, name).await?),
             None => None,
         };
-        respond(self.store.transfer_reports(bucket.as_deref().map(account_of).or(named), name).await?)
+        respond(self.transfers.transfer_reports(bucket.as_deref().map(account_of).or(named), name).await?)
     }
 
     async fn confirm_rules(&self, call: &Call, request: ConfirmRequest) -> Answer {
@@ -190,10 +191,10 @@ impl S3Front {
             && !is_admin(call)
         {
             Box::pin(self.inspect_target(call, &bucket, &old.rules)).await?;
-            Box::pin(self.store.attach_target(&bucket, &old.rules)).await?;
+            Box::pin(self.transfers.attach_target(&bucket, &old.rules)).await?;
         }
         let approval = Approval { allowed_losses: request.allow_loss };
-        respond(self.store.confirm_replication(&bucket, approval).await?)
+        respond(self.transfers.confirm_replication(&bucket, approval).await?)
     }
 
     async fn change_transfer(&self, call: &Call, action: &str, request: BucketRequest) -> Answer {
@@ -203,14 +204,14 @@ impl S3Front {
         audit::detail("repair", if request.repair { "true" } else { "" });
         match (action, request.force, request.repair) {
             ("finish", force, false) => {
-                respond(self.store.finish_import(&bucket, force, request.deep).await?)
+                respond(self.transfers.finish_import(&bucket, force, request.deep).await?)
             }
             ("verify", false, repair) => {
-                respond(self.store.verify_replication(&bucket, repair, request.deep).await?)
+                respond(self.transfers.verify_replication(&bucket, repair, request.deep).await?)
             }
-            ("refill", false, false) => respond(self.store.refill_target(&bucket).await?),
+            ("refill", false, false) => respond(self.transfers.refill_target(&bucket).await?),
             ("promote" | "demote", false, false) => {
-                self.store.set_replica(&bucket, action == "demote").await?;
+                self.transfers.set_replica(&bucket, action == "demote").await?;
                 respond(json!({}))
             }
             _ => Err(S3Error::invalid_argument("Only finish takes force, and only verify takes repair.")),

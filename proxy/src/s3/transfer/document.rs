@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use http::StatusCode;
+use kodiak_transfer::{Address, Rule, Rules};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -13,7 +14,6 @@ use crate::s3::error::S3Error;
 use crate::s3::storage_class::STANDARD;
 use crate::s3::tags;
 use crate::s3::xml::{self, Xml};
-use crate::store::transfer::{Address, Rule, Rules};
 
 const ROOT: &str = "ReplicationConfiguration";
 const MAX_RULES: usize = 1000;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use kodiak_listener::audit;
 use kodiak_storage_api::{Directory, PolicyIndex};
+use kodiak_transfer::{Address, Import, ImportRequest, RemoteQuery};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use crate::access::{BUCKET_CREATOR, account_of};
 use crate::s3::S3Front;
 use crate::s3::call::{Call, valid_bucket_name};
 use crate::s3::error::{Answer, S3Error};
-use crate::store::transfer::{Address, Import, ImportRequest, RemoteQuery, is_replica};
+use crate::store::transfer::is_replica;
 use crate::store::{BucketNames, Location, Versioning};
 
 /// The dry run sends one HEAD for each version of a page.
@@ -66,7 +67,7 @@ impl S3Front {
             None => self.survey(&source, &to, &request).await?,
             Some(_) => Survey::default(),
         };
-        let remote = self.store.open_remote(&to.account, &request.address())?;
+        let remote = self.transfers.open_remote(&to.account, &request.address())?;
         let versions = source.versioning != Versioning::Never;
         let page = remote
             .list(&RemoteQuery { versions, token: request.token, limit: PAGE, ..RemoteQuery::default() })
@@ -98,7 +99,7 @@ impl S3Front {
             Err(refusal) => refusal,
         };
         if let Some(remote) = whole_remote {
-            Box::pin(self.store.record_refused_import(&account, &remote)).await?;
+            Box::pin(self.transfers.record_refused_import(&account, &remote)).await?;
         }
         Err(refusal)
     }
@@ -122,7 +123,7 @@ impl S3Front {
             limit: 1,
             ..RemoteQuery::default()
         };
-        let remote = self.store.open_remote(&to.account, &request.address())?;
+        let remote = self.transfers.open_remote(&to.account, &request.address())?;
         remote.list(&query).await?;
         let needs_scan = remote.hides_keys().await?;
         if to.existing.is_none() {
@@ -138,7 +139,7 @@ impl S3Front {
             ignore_checksum,
             is_of_all: request.of_all,
         };
-        let report = self.store.start_import(&bucket, import).await?;
+        let report = self.transfers.start_import(&bucket, import).await?;
         respond(json!({"report": report, "warnings": survey.warnings, "needs_scan": needs_scan}))
     }
 
@@ -270,7 +271,7 @@ impl S3Front {
             Some("it is the source itself. Choose a new bucket")
         } else if is_replica(bucket) {
             Some("it is a replica. Choose a new bucket")
-        } else if !self.store.is_empty_bucket(bucket).await? {
+        } else if !self.transfers.is_empty_bucket(bucket).await? {
             Some("it is not empty. Choose a new or empty bucket")
         } else if Location::of(bucket).is_some()
             || ![Versioning::Never, source.versioning].contains(&Versioning::of(bucket))

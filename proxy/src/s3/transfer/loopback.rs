@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use http::Method;
 use kodiak_storage_api::Directory;
+use kodiak_transfer::TransferError;
 
 use super::respond;
 use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::Answer;
 use crate::s3::remote::{Client, REPLICA_ROUTE, failure};
-use crate::store::transfer::TransferError;
 
 fn identity(bucket: &Directory) -> String {
     format!("{}@{}", bucket.name, bucket.created.micros())

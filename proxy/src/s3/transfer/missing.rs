@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http::{Method, StatusCode};
+use kodiak_transfer::{Drive, Import, TransferError, Unlisted, UnlistedVersion};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use crate::s3::S3Front;
 use crate::s3::call::{Call, MAX_KEY};
 use crate::s3::error::{Answer, S3Error};
 use crate::s3::remote::{Client, error_code, failure};
-use crate::store::transfer::{Drive, Import, TransferError, Unlisted, UnlistedVersion};
 
 const CONCURRENT_HEADS: usize = 16;
 
@@ -75,14 +75,14 @@ impl S3Front {
             Some(names) => names.iter().cloned().collect(),
             None => source::list_buckets(&client).await?,
         };
-        for report in self.store.transfer_reports(None, None).await? {
+        for report in self.transfers.transfer_reports(None, None).await? {
             if let Some(name) = report.bucket_at(&request.remote) {
                 names.remove(name);
             }
         }
 
         // A finished import is reported for only a day.
-        for source in self.store.imported_sources(account).await? {
+        for source in self.transfers.imported_sources(account).await? {
             if source.remote.as_ref() == Some(&request.remote) {
                 names.remove(&source.bucket);
             }
@@ -96,13 +96,13 @@ impl S3Front {
         let mut found = match request.found {
             Some(found) if can_be_hidden(&found.key) && request.drives.is_empty() => found,
             None if request.drives.iter().all(Drive::is_valid) => {
-                let problem = self.store.complete_scan(&bucket, &request.drives).await?;
+                let problem = self.transfers.complete_scan(&bucket, &request.drives).await?;
                 return respond(json!({ "problem": problem }));
             }
             _ => return Err(S3Error::invalid_argument("A scan takes either a valid key or valid drives.")),
         };
         let Some(import) = self.store.setting::<Import>(&bucket)? else {
-            self.store.require_unlisted(&bucket, found).await?;
+            self.transfers.require_unlisted(&bucket, found).await?;
             return respond(json!({}));
         };
 
@@ -123,7 +123,7 @@ impl S3Front {
                     .collect(),
             );
         }
-        let problem = self.store.import_unlisted(&bucket, found).await?;
+        let problem = self.transfers.import_unlisted(&bucket, found).await?;
         respond(json!({ "problem": problem, "deleted": deleted }))
     }
 }

@@ -12,7 +12,7 @@ mod settings;
 mod source;
 mod translate;
 
-use http::{Response, StatusCode};
+use http::Response;
 use serde::Serialize;
 
 pub(super) use admin::{audit_bucket, is_admin, parse};
@@ -20,22 +20,9 @@ pub(super) use replication::guard_replica;
 
 use super::error::{Answer, S3Error};
 use crate::http::full;
-use crate::store::transfer::TransferError;
 
 /// The query parameter of the administrator's route on `/`, and of a bucket's status.
 pub(super) const ROUTE: &str = "kodiak-transfer";
-
-impl From<TransferError> for S3Error {
-    fn from(error: TransferError) -> S3Error {
-        match error {
-            TransferError::Store(error) => error.into(),
-            TransferError::Unavailable(reason) => {
-                S3Error::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", reason)
-            }
-            rejected => S3Error::invalid_request(rejected.to_string()),
-        }
-    }
-}
 
 pub(super) fn respond(value: impl Serialize) -> Answer {
     let json = serde_json::to_string(&value).map_err(|_| S3Error::internal())?;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Response, StatusCode};
 use kodiak_listener::audit;
 use kodiak_storage_api::{Directory, ObjectRecord};
+use kodiak_transfer::{Replication, Rules};
 use serde_json::json;
 
 use super::{ROUTE, document, respond};
@@ -14,7 +15,7 @@ use crate::s3::error::{Answer, S3Error};
 use crate::s3::operation::Operation;
 use crate::s3::remote::{Client, error_code};
 use crate::s3::response::gone;
-use crate::store::transfer::{Replication, Rules, is_replica};
+use crate::store::transfer::is_replica;
 use crate::store::{LockConfiguration, Versioning};
 
 /// The key of an upload that is never completed.
@@ -61,7 +62,7 @@ impl S3Front {
         if call.signature.is_some_and(|signature| !signature.v4) {
             return Err(S3Error::denied("This route requires signature version 4."));
         }
-        let reports = self.store.transfer_reports(Some(call.account()), Some(call.bucket())).await?;
+        let reports = self.transfers.transfer_reports(Some(call.account()), Some(call.bucket())).await?;
         respond(json!({"reports": reports, "replica": is_replica(bucket)}))
     }
 
@@ -88,10 +89,10 @@ impl S3Front {
             _ => {
                 rules.approval.get_or_insert_default();
                 rules.is_kodiak = self.inspect_target(call, &bucket, &rules).await?;
-                self.store.attach_target(&bucket, &rules).await?;
+                self.transfers.attach_target(&bucket, &rules).await?;
             }
         }
-        self.store.set_replication(&bucket, Some(rules)).await?;
+        self.transfers.set_replication(&bucket, Some(rules)).await?;
         Ok(Response::builder().header("content-length", 0).body(empty())?)
     }
 
@@ -141,7 +142,7 @@ impl S3Front {
         rules: &Rules,
     ) -> Result<(), S3Error> {
         let name = &rules.target.bucket;
-        for (account, other) in self.store.rules_with_target_name(bucket, rules).await? {
+        for (account, other) in self.transfers.rules_with_target_name(bucket, rules).await? {
             let Ok(other_client) = self.remote_client(&account, other.target.remote.as_deref()) else {
                 continue;
             };
@@ -156,7 +157,7 @@ impl S3Front {
 
     pub(in crate::s3) async fn delete_replication(&self, call: &Call) -> Answer {
         let bucket = self.bucket_record(call).await?;
-        self.store.set_replication(&bucket, None).await?;
+        self.transfers.set_replication(&bucket, None).await?;
         gone()
     }
 
@@ -168,7 +169,7 @@ impl S3Front {
     ) {
         // The object stays readable while the queue is not.
         if let Some(status) =
-            self.store.replication_status(bucket, key, record).await.unwrap_or(Some("PENDING"))
+            self.transfers.replication_status(bucket, key, record).await.unwrap_or(Some("PENDING"))
         {
             headers.insert("x-amz-replication-status", HeaderValue::from_static(status));
         }

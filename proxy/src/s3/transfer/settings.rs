@@ -121,7 +121,7 @@ impl S3Front {
         let claims_name = match operation {
             Operation::PutBucketPolicy => {
                 let parsed = policy::parse_body(text, &to.name)?.0;
-                self.refuse_unmatched_denials(&parsed, None, &Principal::default()).await?;
+                self.iam.refuse_unmatched_denials(&parsed, None, &Principal::default()).await?;
                 parsed.allows_anonymous()
             }
             Operation::PutBucketCors => cors::Cors::parse(text).map(|_| true)?,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
+use kodiak_transfer::{RemoteBucket, TransferError};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -11,7 +12,7 @@ use crate::http::{header, parse_http_date};
 use crate::s3::remote::{Client, error_code, failure};
 use crate::s3::xml;
 use crate::store::Versioning;
-use crate::store::transfer::{Listed, RemoteBucket, TransferError};
+use crate::store::transfer::Listed;
 
 type Result<T> = std::result::Result<T, TransferError>;
 

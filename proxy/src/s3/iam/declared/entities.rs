@@ -1,5 +1,10 @@
 //! Creates, updates and removes the declared users, groups, roles, policies and providers.
 
+use kodiak_iam::HOUR;
+use kodiak_iam::api::{MAX_DESCRIPTION, MAX_VERSIONS};
+use kodiak_iam::records::{Kind, Record};
+use kodiak_iam::wire::{Params, compile};
+
 use super::parts::Part;
 use super::{Merge, SECTIONS, declared_name, document_of, label};
 use crate::policy::{PolicyKind, minify};
@@ -8,10 +13,6 @@ use crate::s3::apply::node::Node;
 use crate::s3::apply::report::Action;
 use crate::s3::error::S3Error;
 use crate::s3::iam::Result;
-use crate::s3::iam::api::{MAX_DESCRIPTION, MAX_VERSIONS};
-use crate::s3::iam::records::{Kind, Record};
-use crate::s3::iam::session_request::HOUR;
-use crate::s3::iam::wire::{Params, compile};
 
 /// A field that has one value.
 #[derive(Clone, Copy, PartialEq)]

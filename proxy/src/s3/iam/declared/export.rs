@@ -1,14 +1,14 @@
 //! An account's IAM records in the form of the file, without secrets.
 
+use kodiak_iam::accounts::damaged;
+use kodiak_iam::records::{Record, Records};
+use kodiak_iam::wire::date;
 use serde_json::{Map, Value, json};
 
 use super::entities::Attribute;
 use super::parts::Part;
 use super::{SECTIONS, Snapshot, declared_name, label};
 use crate::s3::iam::Result;
-use crate::s3::iam::accounts::damaged;
-use crate::s3::iam::records::{Record, Records};
-use crate::s3::iam::wire::date;
 
 type Section = (&'static str, Map<String, Value>);
 

@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 
 use kodiak_auth::{Principal, Secret};
+use kodiak_iam::import::{MAX_NAME, is_name};
+use kodiak_iam::records::{AccessKey, ImportedKey, Kind, account_of_key};
 
 use super::entities::policy_text;
 use super::{Merge, label};
@@ -13,8 +15,6 @@ use crate::s3::apply::node::Node;
 use crate::s3::apply::report::Action;
 use crate::s3::error::S3Error;
 use crate::s3::iam::Result;
-use crate::s3::iam::import::{MAX_NAME, is_name};
-use crate::s3::iam::records::{AccessKey, ImportedKey, Kind, account_of_key};
 use crate::s3::lock::parse_date;
 
 pub(super) struct DeclaredKey<'a> {

@@ -13,20 +13,21 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use kodiak_auth::Principal;
+use kodiak_iam::accounts::{self, Account, damaged};
+use kodiak_iam::api::{Operation, Request};
+use kodiak_iam::credentials::SESSION_KEY_PREFIX;
+use kodiak_iam::limited::is_limited;
+use kodiak_iam::records::{KeyVersion, Kind, Record, Records};
+use kodiak_iam::wire::{Params, compile};
+use kodiak_iam::{Issuers, Keys};
 
-use super::accounts::{self, Account, damaged};
-use super::api::{Operation, Request};
-use super::credentials::SESSION_KEY_PREFIX;
-use super::records::{KeyVersion, Kind, Record, Records};
-use super::wire::{Params, compile};
-use super::{Issuers, Keys, Result};
+use super::Result;
 use crate::policy::{Policy, PolicyKind, account_id, account_number};
 use crate::s3::S3Front;
 use crate::s3::apply::ledger::Ledger;
 use crate::s3::apply::node::Node;
 use crate::s3::apply::{ApplyReport, Declaration};
 use crate::s3::error::S3Error;
-use crate::s3::keys::is_limited;
 use crate::s3::xml::Xml;
 
 /// The sections of the file. An entity refers only to those of earlier sections.
@@ -101,8 +102,8 @@ impl IamPlan {
                 .then_some("names no known account. Correct it, unless it is a Keystone project.");
         }
 
-        let stored = front.iam_account(account_number(&account)).await.ok()?;
-        if stored.records.entities.contains_key(user) || front.is_known(id).await.ok()? {
+        let stored = front.iam.iam_account(account_number(&account)).await.ok()?;
+        if stored.records.entities.contains_key(user) || front.iam.is_known(id).await.ok()? {
             None
         } else if account == self.records.account && self.records.named(Kind::User, user).is_some() {
             Some("does not match the IAM user of that name. Give the user a policy instead.")
@@ -120,7 +121,8 @@ impl IamPlan {
         author: &Principal,
     ) -> Result<Vec<String>> {
         let problems = self.unmatched_denials(front, policy, author).await?;
-        let review = Box::pin(front.review_outsiders(Some(&self.records), policy, stored, author)).await?;
+        let review =
+            Box::pin(front.iam.review_outsiders(Some(&self.records), policy, stored, author)).await?;
         match problems.into_iter().chain(review.unmatched).next() {
             Some(problem) => Err(S3Error::invalid_request(problem)),
             None => Ok(review.warnings),
@@ -134,7 +136,7 @@ impl IamPlan {
         policy: &Policy,
         author: &Principal,
     ) -> Result<Vec<String>> {
-        front.unmatched_denials_in(Some(&self.records), policy, PolicyKind::Bucket, author).await
+        front.iam.unmatched_denials_in(Some(&self.records), policy, PolicyKind::Bucket, author).await
     }
 
     /// Handles the unmatched denials of a policy that this run does not change. They are a mistake only if the file
@@ -236,7 +238,7 @@ fn document_of(policy: &Record) -> &str {
 
 impl S3Front {
     pub(in crate::s3) async fn iam_snapshot(&self, account: &str) -> Result<Snapshot> {
-        let stored = Box::pin(self.latest_account(account_number(account))).await?;
+        let stored = Box::pin(self.iam.latest_account(account_number(account))).await?;
         let holder = &stored.records.account;
         if !holder.is_empty() && holder != account {
             return Err(damaged(format!("the accounts {account} and {holder} have the same number")));
@@ -255,9 +257,9 @@ impl S3Front {
         let taken_over = file.prune.then(|| undeclared::take_over(&snapshot.0.records));
         let before = taken_over.as_ref().unwrap_or(&snapshot.0.records);
         let declared_keys = keys::parse(file)?;
-        let (current, mut versions) = self.accepted_keys().await?;
+        let (current, mut versions) = self.iam.accepted_keys().await?;
         versions.insert(0, current);
-        let initial = self.keys_of(&KeyVersion::default()).await?;
+        let initial = self.iam.keys_of(&KeyVersion::default()).await?;
 
         let mut merge = Merge {
             file,
@@ -267,7 +269,7 @@ impl S3Front {
             report,
             versions: &versions,
             initial: &initial,
-            issuers: self.iam.issuers.get().map(AsRef::as_ref),
+            issuers: self.iam.issuers(),
             now: self.store.now(),
         };
         merge.records.note_aliases(owner);
@@ -281,7 +283,7 @@ impl S3Front {
         let renames = may_rename(before, &records);
 
         let number = account_number(&owner.account);
-        let index = self.key_index().await?;
+        let index = self.iam.key_index().await?;
         let mut unclaimed = Vec::new();
         for key in &declared_keys {
             let is_claimed = index.records.imported_keys.get(&key.id) == Some(&number);
@@ -289,8 +291,8 @@ impl S3Front {
             if is_settled || records.user_of_key(&key.id).is_none() {
                 continue;
             }
-            if self.is_key_taken(&key.id, number, &index.records).await? {
-                let why = if self.is_reserved(&key.id) {
+            if self.iam.is_key_taken(&key.id, number, &index.records).await? {
+                let why = if self.iam.is_reserved(&key.id) {
                     "is in use as the root key, or by a user in the node's settings"
                 } else if key.id.starts_with(SESSION_KEY_PREFIX) || is_limited(&key.id) {
                     "has the form of a generated key"
@@ -320,7 +322,7 @@ impl S3Front {
     ) -> Result {
         for (name, node) in file.root.map("users")? {
             let is_new = before.named(Kind::User, name).is_none();
-            if is_new && self.is_known(&format!("{}:{name}", account_id(&owner.account))).await? {
+            if is_new && self.iam.is_known(&format!("{}:{name}", account_id(&owner.account))).await? {
                 return Err(node.error(format!("The account already has a configured user named {name}.")));
             }
         }
@@ -334,7 +336,7 @@ impl S3Front {
                 policy => policy?,
             };
             let problems =
-                self.unmatched_denials_in(Some(&plan.records), &policy, PolicyKind::Trust, owner).await?;
+                self.iam.unmatched_denials_in(Some(&plan.records), &policy, PolicyKind::Trust, owner).await?;
             if let Some(problem) = problems.first().filter(|_| !is_unchanged) {
                 return Err(trust.error(problem));
             }
@@ -346,7 +348,8 @@ impl S3Front {
             let old = before.named(Kind::Role, name);
             let stored = old.and_then(|old| compile(&old.role.trust, PolicyKind::Trust).ok());
             let review =
-                Box::pin(self.review_outsiders(Some(&plan.records), &policy, stored.as_ref(), owner)).await?;
+                Box::pin(self.iam.review_outsiders(Some(&plan.records), &policy, stored.as_ref(), owner))
+                    .await?;
             if let Some(problem) = review.unmatched.first() {
                 return Err(trust.error(problem));
             }
@@ -361,7 +364,7 @@ impl S3Front {
         // An entry in the index grants nothing, so it can come first. A new key then works as the old one ends.
         if !plan.unclaimed.is_empty() {
             let keys: Vec<&String> = plan.unclaimed.iter().collect();
-            self.claim_keys(&keys, number, &plan.index.records).await?;
+            self.iam.claim_keys(&keys, number, &plan.index.records).await?;
         }
         let replace = |current: &Records| {
             if *current != snapshot.0.records {
@@ -369,7 +372,7 @@ impl S3Front {
             }
             Ok((plan.to_records(), ()))
         };
-        match self.swap_records(number, replace).await {
+        match self.iam.swap_records(number, replace).await {
             Err(error) if error == S3Error::precondition_failed() => Ok(false),
             swapped => swapped.map(|()| true),
         }
@@ -385,6 +388,6 @@ impl S3Front {
             change(&mut records.declared)?;
             Ok((records, ()))
         };
-        self.swap_records(account_number(account), replace).await
+        self.iam.swap_records(account_number(account), replace).await
     }
 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kodiak_iam::records::{Kind, Record};
+
 use super::entities::policy_text;
 use super::{Merge, label};
 use crate::policy::{PolicyKind, minify};
@@ -9,7 +11,6 @@ use crate::s3::apply::ledger::Origin;
 use crate::s3::apply::node::Node;
 use crate::s3::apply::report::Action;
 use crate::s3::iam::Result;
-use crate::s3::iam::records::{Kind, Record};
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Part {

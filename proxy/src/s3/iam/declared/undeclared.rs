@@ -1,10 +1,11 @@
 //! The entities, attachments and keys that the file does not declare: lists them, or removes them for `--prune`.
 
+use kodiak_iam::records::Records;
+
 use super::parts::Part;
 use super::{Merge, label};
 use crate::s3::apply::ledger::{Origin, OwnedEntity};
 use crate::s3::apply::report::Action;
-use crate::s3::iam::records::Records;
 
 /// The records as if a file had created everything in them. A merge then removes what its file lacks.
 pub(super) fn take_over(records: &Records) -> Records {

@@ -8,10 +8,10 @@ use std::time::Duration;
 use http::{Method, Request, StatusCode};
 use http_body_util::BodyExt;
 use kodiak_auth::{ClusterSecret, FixedUser, FixedUsers, Secret, TokenLife};
+use kodiak_iam::Keys;
+use kodiak_iam::accounts::Account;
 use kodiak_storage_api::Timestamp;
 
-use super::Keys;
-use super::accounts::Account;
 use crate::http::{Front, RequestBody, RequestContext};
 use crate::policy::account_number;
 use crate::s3::auth::client::form;
@@ -99,7 +99,7 @@ impl Cloud {
     }
 
     async fn call(&self, key: &Key, action: &str, parameters: &[(&str, &str)]) -> (StatusCode, String) {
-        let service = if super::sts::ACTIONS.contains(&action) { "sts" } else { "iam" };
+        let service = if kodiak_iam::sts::ACTIONS.contains(&action) { "sts" } else { "iam" };
         send(&*self.nodes[0], key.sign(service, Method::POST, "/", form(action, parameters))).await
     }
 
@@ -131,7 +131,7 @@ async fn credentials_wait_until_every_node_is_upgraded() {
         let (status, body) = cloud.call(&Key::owner(), action, parameters).await;
         assert!(status == StatusCode::CONFLICT && body.contains(": old."), "{body}");
     }
-    let refusal = cloud.nodes[0].rotate_credential_key().await.unwrap_err();
+    let refusal = cloud.nodes[0].iam.rotate_credential_key().await.unwrap_err();
     assert!(refusal.message().ends_with(": old."));
 }
 

@@ -1,0 +1,216 @@
+//! Moves one version: copies its blocks, and then changes its record by compare-and-set.
+//!
+//! The replicas that replace the record queue the old blocks for deletion, as after an overwrite.
+
+use std::sync::Arc;
+
+use kodiak_storage_api::{
+    Layout, Mode, ObjectPath, ObjectRecord, Pending, PolicyIndex, StoredVersion, Timestamp, Version,
+    VersionId,
+};
+
+use super::copy::{CopiedBlocks, Source, Throttle};
+use super::location::{DataLocation, restore_listed_time};
+use crate::store::commit::written_at;
+use crate::store::encryption::is_encrypted;
+use crate::store::register::{Draft, Register};
+use crate::store::transfer::is_stub;
+use crate::store::versions::{is_versioned_head, version_path};
+use crate::store::{Store, StoreError, WhichVersion, is_delete_marker};
+
+/// Where an object is to go.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    /// The policy of its bucket, which it follows from then on.
+    Bucket(PolicyIndex),
+    /// A storage class of its own.
+    Class(PolicyIndex),
+}
+
+impl Target {
+    fn policy(self) -> PolicyIndex {
+        match self {
+            Target::Bucket(policy) | Target::Class(policy) => policy,
+        }
+    }
+
+    fn class(self) -> Option<PolicyIndex> {
+        matches!(self, Target::Class(_)).then(|| self.policy())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Moved,
+    /// The version is gone, or is where it belongs.
+    Unneeded,
+    /// The version has changed during the copy, and may still have to move.
+    Overtaken,
+}
+
+/// A version whose blocks have been copied.
+pub(in crate::store) struct Relocation {
+    /// The path of its record.
+    path: ObjectPath,
+    policy: PolicyIndex,
+    /// The record from which the blocks were copied.
+    source: ObjectRecord,
+    pub(in crate::store) location: DataLocation,
+    /// `None` if only the reported class changes.
+    copy: Option<CopiedBlocks>,
+}
+
+impl Relocation {
+    /// Whether a record has the content that was copied. Its metadata may have been edited meanwhile.
+    fn is_source(&self, record: &ObjectRecord) -> bool {
+        let has_blocks = !record.owned_extents().is_empty();
+        record.layout == self.source.layout
+            && DataLocation::of(&record.listing) == DataLocation::of(&self.source.listing)
+            && (has_blocks || written_at(record) == written_at(&self.source))
+    }
+
+    fn listed_time(&self, stored: &StoredVersion) -> Timestamp {
+        let written = stored.version.timestamp();
+        if is_versioned_head(Some(stored)) {
+            return written;
+        }
+        // Not the ballot, which an earlier attempt may have raised.
+        let mut row = stored.version.row(&self.path, self.policy, written.max(stored.stamp.origin));
+        restore_listed_time(&mut row);
+        row.timestamp
+    }
+
+    fn draft(&self, stored: Option<&StoredVersion>) -> Result<Draft, StoreError> {
+        let stored = stored.ok_or(StoreError::PreconditionFailed)?;
+        // A journal record has the layout of the object that it commits.
+        let is_source =
+            |record: &&ObjectRecord| Pending::of(&record.listing).is_none() && self.is_source(record);
+        let mut record =
+            stored.version.live().filter(is_source).ok_or(StoreError::PreconditionFailed)?.clone();
+
+        if let (Some(copy), Layout::Extents(extents)) = (&self.copy, &mut record.layout) {
+            copy.hand_over()?;
+            *extents = copy.mask.extents(extents);
+        }
+        let listed = self.listed_time(stored);
+        self.location.write_moved(&mut record.listing, listed);
+        let inline = stored.inline.clone().filter(|_| stored.version.is_inline()).into_iter().collect();
+        Ok(Draft { at: Some(record.timestamp), version: Version::Live(record), inline })
+    }
+
+    /// Fails with [`StoreError::PreconditionFailed`] if the record no longer has the content that was copied.
+    pub(in crate::store) async fn swap(&self, store: &Store) -> Result<(), StoreError> {
+        let _lock = store.locks.lock(store.map().object(&self.path, self.policy)?.hash).await;
+        let register = Register::of(store, &self.path, self.policy)?;
+        register.swap(true, |stored| self.draft(stored)).await.map(drop)
+    }
+}
+
+impl Store {
+    /// Gives a version the storage class `to`, as a lifecycle transition does. `None` means the current version.
+    /// Returns false if it is there already, is gone, or has changed meanwhile.
+    ///
+    /// # Errors
+    /// Also unless every device that gets a block has stored it.
+    pub async fn move_object(
+        self: &Arc<Self>,
+        path: &ObjectPath,
+        version: Option<VersionId>,
+        to: PolicyIndex,
+    ) -> Result<bool, StoreError> {
+        let bucket = self.container_record(path.account(), path.container()).await?;
+        let which = version.map_or(WhichVersion::Current, WhichVersion::Id);
+        let choose = |record: &ObjectRecord| {
+            let current = self.object_policy(&bucket, super::Stored::of_record(record));
+            (current != to).then_some(Target::Class(to))
+        };
+        let outcome =
+            self.move_version((path, bucket.policy), which, choose, &Throttle::new(u64::MAX)).await?;
+        Ok(outcome == Outcome::Moved)
+    }
+
+    /// Fails unless the records of one policy can name blocks in the other.
+    #[doc(hidden)]
+    pub fn require_strict(&self, record: PolicyIndex, blocks: PolicyIndex) -> Result<(), StoreError> {
+        for policy in [record, blocks] {
+            if self.map().mode(policy)? == Mode::Available {
+                return Err(StoreError::Refused(format!(
+                    "The policy {} has the mode `available`. Objects move only between `strict` policies.",
+                    self.policies().name(policy)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Moves a version to where `choose` says, which sees its current record.
+    #[doc(hidden)]
+    pub async fn move_version(
+        self: &Arc<Self>,
+        (path, policy): (&ObjectPath, PolicyIndex),
+        which: WhichVersion,
+        choose: impl Fn(&ObjectRecord) -> Option<Target>,
+        throttle: &Throttle,
+    ) -> Result<Outcome, StoreError> {
+        // While it is open, its blocks stay even if a client deletes it.
+        let object = match self.open_which(path, policy, which).await {
+            Err(StoreError::NoObject) => return Ok(Outcome::Unneeded),
+            opened => opened?,
+        };
+        let source = object.record().clone();
+        let is_movable = !is_delete_marker(&source) && !is_stub(&source);
+        let Some(target) = choose(&source).filter(|_| is_movable) else { return Ok(Outcome::Unneeded) };
+        self.require_strict(policy, target.policy())?;
+        self.require_moves().await?;
+
+        let _turn = throttle.admit(source.size).await?;
+        let id = object.version();
+        let record_path = id.map_or_else(|| path.clone(), |id| version_path(path, id));
+        let relocation = Box::pin(self.copy_version((record_path, policy), source, target, throttle)).await?;
+        drop(object);
+
+        let store = self.clone();
+        let path = path.clone();
+        let commit = self.finish_even_if_dropped(async move {
+            match id {
+                Some(id) => store.relocate_version(&path, policy, id, &relocation).await?,
+                None => relocation.swap(&store).await?,
+            }
+            // The bucket may have been moved again during the copy.
+            store.recheck_location(&path, relocation.location).await
+        });
+        match commit.await {
+            Ok(()) => Ok(Outcome::Moved),
+            Err(StoreError::PreconditionFailed | StoreError::NoObject) => Ok(Outcome::Overtaken),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn copy_version(
+        self: &Arc<Self>,
+        (path, policy): (ObjectPath, PolicyIndex),
+        source: ObjectRecord,
+        target: Target,
+        throttle: &Throttle,
+    ) -> Result<Relocation, StoreError> {
+        let old = DataLocation::of(&source.listing);
+        let mut location = DataLocation { policy: Some(target.policy()), class: target.class(), ..old };
+
+        let extents = source.owned_extents();
+        let mut copy = None;
+        if !extents.is_empty() && old.blocks(policy) != target.policy() {
+            let blocks = Source { record: &path, record_policy: policy, policy: old.blocks(policy), extents };
+            let copied = copy.insert(self.copy_blocks(blocks, target.policy(), throttle).await?);
+            if is_encrypted(&source) {
+                location.mask = old.mask.then(copied.mask);
+            }
+            if copied.needs_digest {
+                let layout = Layout::Extents(copied.mask.extents(extents));
+                let mut record = ObjectRecord { layout, ..source.clone() };
+                location.write(&mut record.listing);
+                self.check_digest((&path, policy), record).await?;
+            }
+        }
+        Ok(Relocation { path, policy, source, location, copy })
+    }
+}

@@ -1,0 +1,229 @@
+//! What a bucket's move would do, and how far it has come.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kodiak_storage_api::{Directory, PolicyIndex};
+use serde::{Deserialize, Serialize};
+
+use super::job::{Position, State, names};
+use super::location::{Stored, data_policy};
+use crate::store::{Store, StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow, Versioning};
+
+const PAGE: usize = 1000;
+/// The pages that one request for a plan lists.
+const PLAN_PAGES: usize = 50;
+
+/// Some objects or versions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Amount {
+    /// Each version counts.
+    pub objects: u64,
+    /// Their content, without replicas or parity.
+    pub bytes: u64,
+}
+
+impl Amount {
+    #[doc(hidden)]
+    pub fn add(&mut self, other: Amount) {
+        self.objects += other.objects;
+        self.bytes += other.bytes;
+    }
+}
+
+/// What a move would do with a part of a bucket. Policies are given by name.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MovePlan {
+    /// The bucket's account.
+    pub account: String,
+    /// The bucket's name.
+    pub bucket: String,
+    /// The policy that holds the bucket's records, and keeps them.
+    pub record_policy: String,
+    /// The policy that gets the bucket's new objects now.
+    pub current: String,
+    /// The policy that would get them.
+    pub to: String,
+    /// What would move, by the policy that it would leave.
+    pub moves: BTreeMap<String, Amount>,
+    /// Small objects that are stored in their records, and objects that are in `to` already.
+    pub stays: Amount,
+    /// Objects that keep a storage class of their own, because it is as safe as `to`.
+    pub keeps_class: Amount,
+    /// Where the next part begins, unless this is the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
+}
+
+impl MovePlan {
+    /// Adds the next part.
+    pub fn extend(&mut self, part: MovePlan) {
+        for (policy, amount) in part.moves {
+            self.moves.entry(policy).or_default().add(amount);
+        }
+        self.stays.add(part.stays);
+        self.keeps_class.add(part.keeps_class);
+        self.next = part.next;
+    }
+}
+
+/// The state of a bucket's move. Policies are given by name.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MoveReport {
+    /// The bucket's account.
+    pub account: String,
+    /// The bucket's name.
+    pub bucket: String,
+    /// The policies that may still hold objects that have to move.
+    pub from: Vec<String>,
+    /// The bucket's new policy.
+    pub to: String,
+    /// Bytes a second.
+    pub rate: u64,
+    /// Whether a whole listing of the bucket has found nothing left to move.
+    pub finished: bool,
+    /// The number of the current listing of the bucket, from 1. The first one moves nearly everything.
+    pub pass: u64,
+    /// The size of the bucket with its old versions.
+    pub total_bytes: u64,
+    /// The part of that which the current pass has dealt with.
+    pub checked_bytes: u64,
+    /// Each version counts.
+    pub moved_objects: u64,
+    /// Their content, without replicas or parity.
+    pub moved_bytes: u64,
+    /// The last failure. The move keeps trying.
+    pub error: Option<String>,
+}
+
+impl Position {
+    pub(super) fn of(version: &VersionRow) -> Position {
+        Position { key: version.row.name.clone(), version: version.id.map(|id| id.to_string()) }
+    }
+
+    fn marker(&self) -> (String, VersionMarker) {
+        let id = self.version.as_deref().and_then(|id| id.parse().ok());
+        (self.key.clone(), id.map_or(VersionMarker::Null, VersionMarker::Id))
+    }
+}
+
+impl Store {
+    /// A page of a bucket's versions, and whether more follow.
+    pub(super) async fn versions_to_move(
+        &self,
+        bucket: &Directory,
+        after: Option<&Position>,
+    ) -> Result<(Vec<VersionRow>, bool), StoreError> {
+        // Versioning may have been enabled since the move began.
+        let (account, name) = names(&bucket.name);
+        let versioning = Versioning::of(&*self.container_record(account, name).await?);
+        let query =
+            VersionQuery { marker: after.map(Position::marker), limit: PAGE, ..VersionQuery::default() };
+        let page = self.list_own_versions((account, name), versioning, &query).await?;
+
+        let version = |entry| match entry {
+            VersionEntry::Version(version) => Some(version),
+            VersionEntry::Prefix(_) => None,
+        };
+        Ok((page.entries.into_iter().filter_map(version).collect(), page.truncated))
+    }
+
+    /// Lists a part of a bucket, and changes nothing. `after` is the `next` of the previous part.
+    #[doc(hidden)]
+    pub async fn plan_move(
+        &self,
+        bucket: &Directory,
+        to: PolicyIndex,
+        after: Option<&str>,
+    ) -> Result<MovePlan, StoreError> {
+        self.check_move(bucket, to).await?;
+        let invalid = |_| StoreError::Refused("The position is not one that a plan has returned.".into());
+        let mut position: Option<Position> = after.map(serde_json::from_str).transpose().map_err(invalid)?;
+        let policies = self.policies();
+        let (account, name) = names(&bucket.name);
+        let mut plan = MovePlan {
+            account: account.to_owned(),
+            bucket: name.to_owned(),
+            record_policy: policies.name(bucket.policy).to_owned(),
+            current: policies.name(data_policy(bucket)).to_owned(),
+            to: policies.name(to).to_owned(),
+            ..MovePlan::default()
+        };
+
+        for _ in 0..PLAN_PAGES {
+            let (versions, has_more) = self.versions_to_move(bucket, position.as_ref()).await?;
+            for version in versions.iter().filter(|version| !version.marker) {
+                let stored = Stored::of_row(&version.row);
+                let amount = match self.policy_to_leave(bucket, stored, to) {
+                    Some(from) => plan.moves.entry(policies.name(from).to_owned()).or_default(),
+                    None if stored.location.class.is_some_and(|class| class != to) => &mut plan.keeps_class,
+                    None => &mut plan.stays,
+                };
+                amount.add(Amount { objects: 1, bytes: stored.size });
+            }
+            if !has_more {
+                return Ok(plan);
+            }
+            position = versions.last().map(Position::of).or(position);
+        }
+        plan.next = serde_json::to_string(&position).ok();
+        Ok(plan)
+    }
+
+    /// The last move of a bucket. A finished one is reported for a day.
+    pub async fn move_report(
+        self: &Arc<Self>,
+        account: &str,
+        bucket: &str,
+    ) -> Result<Option<MoveReport>, StoreError> {
+        let Some(bucket) = self.find_bucket(account, bucket).await? else { return Ok(None) };
+        match self.read_move(&bucket.name).await?.filter(|(state, _)| state.is_of(&bucket)) {
+            Some((state, _)) => self.describe_move(&bucket, &state).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// The moves of all buckets that have not finished.
+    pub async fn unfinished_moves(self: &Arc<Self>) -> Result<Vec<MoveReport>, StoreError> {
+        let mut reports = Vec::new();
+        for listed in self.list_moves().await?.into_iter().filter(|listed| !listed.is_finished) {
+            let (account, bucket) = names(&listed.bucket);
+            reports.extend(self.move_report(account, bucket).await?.filter(|report| !report.finished));
+        }
+        Ok(reports)
+    }
+
+    pub(super) async fn describe_move(
+        &self,
+        bucket: &Directory,
+        state: &State,
+    ) -> Result<MoveReport, StoreError> {
+        let (account, name) = names(&bucket.name);
+        let info = self.container(account, name).await?;
+        let total_bytes = info.stats.bytes + self.version_bytes(&info).await?;
+
+        let policies = self.policies();
+        let progress = &state.progress;
+        Ok(MoveReport {
+            account: account.to_owned(),
+            bucket: name.to_owned(),
+            from: progress.from.iter().map(|policy| policies.name(*policy).to_owned()).collect(),
+            to: policies.name(state.to).to_owned(),
+            rate: state.rate.unwrap_or_else(|| self.default_move_rate()),
+            finished: state.is_finished,
+            pass: progress.pass.number + u64::from(!state.is_finished),
+            total_bytes,
+            checked_bytes: if state.is_finished {
+                total_bytes
+            } else {
+                progress.pass.checked_bytes.min(total_bytes)
+            },
+            moved_objects: progress.moved.objects,
+            moved_bytes: progress.moved.bytes,
+            error: progress.error.clone(),
+        })
+    }
+}
