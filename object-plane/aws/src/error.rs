@@ -15,6 +15,8 @@ pub struct S3Error {
     pub status: StatusCode,
     pub code: &'static str,
     message: Cow<'static, str>,
+    /// See [`S3Error::traced_as`].
+    summary: Option<&'static str>,
     /// Further elements of the answer.
     details: Vec<(&'static str, String)>,
     /// Further headers of the answer.
@@ -38,7 +40,6 @@ macro_rules! errors {
 
 errors! {
     account_problem FORBIDDEN "AccountProblem" "The account was deleted.";
-    access_denied FORBIDDEN "AccessDenied" "Access Denied.";
     bad_digest BAD_REQUEST "BadDigest" "The Content-MD5 or checksum does not match the content.";
     bucket_exists CONFLICT "BucketAlreadyOwnedByYou" "The bucket already exists and you own it.";
     bucket_not_empty CONFLICT "BucketNotEmpty" "The bucket is not empty.";
@@ -79,7 +80,14 @@ errors! {
 
 impl S3Error {
     pub fn new(status: StatusCode, code: &'static str, message: impl Into<Cow<'static, str>>) -> S3Error {
-        S3Error { status, code, message: message.into(), details: Vec::new(), headers: Vec::new() }
+        S3Error {
+            status,
+            code,
+            message: message.into(),
+            summary: None,
+            details: Vec::new(),
+            headers: Vec::new(),
+        }
     }
 
     pub fn invalid_argument(message: impl Into<Cow<'static, str>>) -> S3Error {
@@ -88,6 +96,11 @@ impl S3Error {
 
     pub fn invalid_request(message: impl Into<Cow<'static, str>>) -> S3Error {
         S3Error::new(StatusCode::BAD_REQUEST, "InvalidRequest", message)
+    }
+
+    /// A trace shows the reason for the denial instead.
+    pub fn access_denied() -> S3Error {
+        S3Error::denied("Access Denied.").traced_as("")
     }
 
     pub fn denied(message: impl Into<Cow<'static, str>>) -> S3Error {
@@ -130,9 +143,15 @@ impl S3Error {
         &self.message
     }
 
-    /// Whether the message is a constant, which cannot quote the request.
-    pub fn has_fixed_message(&self) -> bool {
-        matches!(self.message, Cow::Borrowed(_))
+    /// Replaces the message in traces.
+    pub fn traced_as(self, summary: &'static str) -> S3Error {
+        S3Error { summary: Some(summary), ..self }
+    }
+
+    /// A message that was put together for this request may quote a secret, unless it explains a denial.
+    pub fn message_for_trace(&self) -> &str {
+        let is_safe = matches!(self.message, Cow::Borrowed(_)) || self.code == "AccessDenied";
+        self.summary.unwrap_or(if is_safe { &self.message } else { "" })
     }
 
     /// The answer to the request `id`; with `head`, without its body. As AWS's, it does not repeat the path.

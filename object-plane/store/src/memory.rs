@@ -37,7 +37,7 @@ impl Pool {
         Pool { permits, waiters: AtomicUsize::new(0), reclaim: Notify::new() }
     }
 
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn available(&self) -> usize {
         self.permits.available_permits()
     }

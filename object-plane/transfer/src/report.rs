@@ -1,6 +1,5 @@
 //! The status of imports and replication, as commands and the dashboard show it.
 
-
 use kodiak_store::store::transfer::optional;
 use kodiak_store::store::{BucketSetting, StoreError};
 use serde::Serialize;

@@ -6,6 +6,7 @@
 
 mod access;
 mod acl;
+mod admin;
 mod admission;
 mod apply;
 mod audit;
@@ -60,8 +61,9 @@ use kodiak_transfer::Transfers;
 use serde::{Deserialize, Serialize};
 
 use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody};
-use crate::observe::{Observer, TOP_ROUTE, TRACE_ROUTE, USAGE_ROUTE};
+use crate::observe::Observer;
 use crate::store::SharedStore;
+use admin::AdminRoute;
 use auth::sigv4::SigningKeys;
 use call::Call;
 use cors::CorsState;
@@ -87,22 +89,6 @@ pub use website::WebsiteSettings;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 const HOST_ID: HeaderName = HeaderName::from_static("x-amz-id-2");
-const ADMIN_ROUTES: [&str; 14] = [
-    MOVE_ROUTE,
-    USAGE_ROUTE,
-    TRACE_ROUTE,
-    TOP_ROUTE,
-    APPLY_ROUTE,
-    REWIND_ROUTE,
-    IMPORT_USERS_ROUTE,
-    KEYRING_ROUTE,
-    CREDENTIALS_ROUTE,
-    keys::ROUTE,
-    EXPLAIN_ROUTE,
-    CHECK_ACCESS_ROUTE,
-    crate::audit::ROUTE,
-    transfer::ROUTE,
-];
 
 /// Settings of the S3 front.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -213,8 +199,8 @@ impl S3Front {
         if call.is_read() {
             crate::stages::next().await;
         }
-        if call.bucket.is_none() && ADMIN_ROUTES.iter().any(|route| call.has(route)) {
-            return Box::pin(self.answer_admin(&call, body)).await;
+        if let Some((route, parameter)) = AdminRoute::of(&call) {
+            return Box::pin(self.answer_admin(route, parameter, &call, body)).await;
         }
         if !is_probe {
             admission::admit(&call, &access_key).await?;
@@ -249,51 +235,6 @@ impl S3Front {
             Operation::PutObject => Box::pin(self.put_object(&call, body)).await,
             _ => Box::pin(self.dispatch(operation, &call, body)).await,
         }
-    }
-
-    /// Kodiak's own routes.
-    async fn answer_admin(&self, call: &Call, body: &mut RequestBody) -> Answer {
-        // Version 2 does not sign these parameters, so they could be appended to a presigned ListBuckets.
-        if call.signature.is_some_and(|signature| !signature.v4) {
-            return Err(S3Error::denied("This route requires signature version 4."));
-        }
-        observe::admin_route(call);
-        if observe::ROUTES.iter().any(|route| call.has(route)) {
-            return Box::pin(self.answer_observer(call, body)).await;
-        }
-        if call.has(crate::audit::ROUTE) {
-            return Box::pin(self.search_audit(call)).await;
-        }
-        if call.has(KEYRING_ROUTE) {
-            audit::key_route(call);
-            return Box::pin(self.manage_keyring(call, body)).await;
-        }
-        if call.has(CREDENTIALS_ROUTE) {
-            return Box::pin(self.manage_credential_key(call)).await;
-        }
-        if call.has(CHECK_ACCESS_ROUTE) {
-            return Box::pin(self.check_access(call)).await;
-        }
-        if call.has(APPLY_ROUTE) {
-            return Box::pin(self.answer_apply(call, body)).await;
-        }
-        if call.has(REWIND_ROUTE) {
-            return Box::pin(self.rewind(call, body)).await;
-        }
-        if call.has(IMPORT_USERS_ROUTE) {
-            return Box::pin(self.import_users(call, body)).await;
-        }
-        if call.has(transfer::ROUTE) {
-            return Box::pin(self.manage_transfers(call, body)).await;
-        }
-        if call.has(MOVE_ROUTE) {
-            return Box::pin(self.manage_moves(call, body)).await;
-        }
-        if call.has(EXPLAIN_ROUTE) {
-            return Box::pin(self.explain(call, body)).await;
-        }
-        audit::key_route(call);
-        Box::pin(self.manage_keys(call, body)).await
     }
 
     #[expect(clippy::too_many_lines, reason = "one line for each operation")]

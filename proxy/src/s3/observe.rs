@@ -9,14 +9,14 @@ use serde::de::DeserializeOwned;
 
 use super::S3Front;
 use super::access::split_qualified;
+use super::admin::AdminRoute;
 use super::call::{Call, bucket_of_host};
 use super::error::{Answer, S3Error};
 use super::keys::json;
 use super::operation::Operation;
 use crate::http::{RequestBody, header};
-use crate::observe::{Observer, TOP_ROUTE, TRACE_ROUTE, USAGE_ROUTE, UsageError, record};
+use crate::observe::{Observer, UsageError, record};
 
-pub(super) const ROUTES: [&str; 3] = [USAGE_ROUTE, TRACE_ROUTE, TOP_ROUTE];
 /// A query is passed on to the other nodes, which accept only small messages.
 const MAX_QUERY: usize = 8 << 10;
 /// That of a key imported from MinIO.
@@ -64,10 +64,8 @@ pub(super) fn operation(call: &Call, operation: Operation) {
 }
 
 /// Kodiak's own routes are named by their parameter, and have no admission.
-pub(super) fn admin_route(call: &Call) {
-    if let Some(route) = super::ADMIN_ROUTES.iter().find(|route| call.has(route)) {
-        record::describe(|names| names.operation.set(route));
-    }
+pub(super) fn admin_route(parameter: &str) {
+    record::describe(|names| names.operation.set(parameter));
     record::admitted();
 }
 
@@ -82,15 +80,8 @@ pub(super) fn resolved(call: &Call, key: &str) {
     });
 }
 
-/// A message that was put together for this request may quote a secret, unless it explains a denial.
 pub(super) fn error(error: &S3Error) {
-    let message = match error.message() {
-        message if message == S3Error::access_denied().message() => "",
-        message if message.starts_with("Invalid according to Policy") => "The form does not meet its policy.",
-        message if error.has_fixed_message() || error.code == "AccessDenied" => message,
-        _ => "",
-    };
-    record::error(error.code, message);
+    record::error(error.code, error.message_for_trace());
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, S3Error> {
@@ -128,7 +119,12 @@ impl S3Front {
         });
     }
 
-    pub(super) async fn answer_observer(&self, call: &Call, body: &mut RequestBody) -> Answer {
+    pub(super) async fn answer_observer(
+        &self,
+        route: AdminRoute,
+        call: &Call,
+        body: &mut RequestBody,
+    ) -> Answer {
         if call.is_restricted() || !call.principal.reseller_admin {
             return Err(S3Error::denied(
                 "Only an administrator of the store, with an unlimited key, can see its usage and requests.",
@@ -141,13 +137,13 @@ impl S3Front {
         let body = self.receive_xml(call, body).await?;
         record::hide();
 
-        if call.has(TRACE_ROUTE) {
+        if route == AdminRoute::Trace {
             let trace = observer.trace(parse(&body)?).await;
             return json(
                 &trace.map_err(|error| unavailable(format!("A node sent an invalid trace: {error}.")))?,
             );
         }
-        if call.has(TOP_ROUTE) {
+        if route == AdminRoute::Top {
             return json(&observer.top(parse(&body)?).await);
         }
         match observer.usage(parse(&body)?).await {

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 /// Crate, and which of ours it may import.
-const ALLOWED: [(&str, &[&str]); 22] = [
+const ALLOWED: [(&str, &[&str]); 26] = [
     ("kodiak-fs", &[]),
     ("kodiak-ring", &["kodiak-fs"]),
     ("kodiak-auth", &[]),
@@ -16,7 +16,23 @@ const ALLOWED: [(&str, &[&str]); 22] = [
     ("kodiak-storage-api", &["kodiak-fs", "kodiak-ring"]),
     ("kodiak-storage-node", &["kodiak-fs", "kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-cluster", &["kodiak-fs", "kodiak-ring", "kodiak-storage-api"]),
-    ("kodiak-proxy", &["kodiak-auth", "kodiak-listener", "kodiak-ring", "kodiak-storage-api"]),
+    ("kodiak-store", &["kodiak-auth", "kodiak-listener", "kodiak-ring", "kodiak-storage-api"]),
+    ("kodiak-aws", &["kodiak-store"]),
+    ("kodiak-transfer", &["kodiak-aws", "kodiak-storage-api", "kodiak-store"]),
+    ("kodiak-iam", &["kodiak-auth", "kodiak-aws", "kodiak-listener", "kodiak-storage-api", "kodiak-store"]),
+    (
+        "kodiak-proxy",
+        &[
+            "kodiak-auth",
+            "kodiak-aws",
+            "kodiak-iam",
+            "kodiak-listener",
+            "kodiak-ring",
+            "kodiak-storage-api",
+            "kodiak-store",
+            "kodiak-transfer",
+        ],
+    ),
     ("kodiak-service", &["kodiak-auth", "kodiak-listener"]),
     ("kodiak-identity", &["kodiak-auth", "kodiak-service"]),
     ("kodiak-image", &["kodiak-service"]),

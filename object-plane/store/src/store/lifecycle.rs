@@ -1,21 +1,11 @@
-//! The settings of the lifecycle job, and its schedule: a hidden container with one entry for each bucket that has
-//! rules. An entry also holds the progress of the bucket's scan, so any node can resume it.
+//! The settings of the lifecycle job, and the choice of the node that scans a bucket.
 
 use std::sync::Arc;
 
-use kodiak_storage_api::{Entry, Health, ListQuery, ObjectPath, PolicyIndex, Timestamp};
+use kodiak_storage_api::Health;
 use serde::{Deserialize, Serialize};
 
-use super::{NewObject, Precondition, Store, StoreError};
-
-const ACCOUNT: &str = "\0lifecycle";
-const CONTAINER: &str = "buckets";
-const POLICY: PolicyIndex = PolicyIndex(0);
-/// The listing field with the time of the next scan, in seconds since 1970.
-const DUE: &str = "-due";
-/// The header with the position of a scan in progress.
-const POSITION: &str = "x-object-sysmeta-position";
-const PAGE: usize = 1000;
+use super::Store;
 
 /// Settings of the job that applies lifecycle rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -40,22 +30,6 @@ impl LifecycleSettings {
     }
 }
 
-/// A bucket's entry in the schedule, as it was read. Updates fail if it has changed since.
-#[derive(Clone, Debug)]
-pub struct Scheduled {
-    path: ObjectPath,
-    pub written: Timestamp,
-    pub position: Option<String>,
-}
-
-/// The buckets of one page of the schedule that this node should scan now, each as `ACCOUNT/BUCKET`.
-#[derive(Default)]
-pub struct DueBuckets {
-    pub names: Vec<String>,
-    /// The marker of the next page, if there is one.
-    pub next: Option<String>,
-}
-
 impl Store {
     /// Sets the length of a day and the rate limit. Call it before the lifecycle job starts.
     pub fn set_lifecycle(&self, settings: LifecycleSettings) {
@@ -67,35 +41,6 @@ impl Store {
         **self.lifecycle.load()
     }
 
-    /// Schedules an immediate scan of the whole bucket, which is named `ACCOUNT/BUCKET`.
-    #[doc(hidden)]
-    pub async fn schedule_scan(self: &Arc<Self>, bucket: &str) -> Result<(), StoreError> {
-        if let Err(StoreError::NoContainer) = self.container(ACCOUNT, CONTAINER).await {
-            self.create_container(ACCOUNT, CONTAINER, POLICY, Vec::new()).await?;
-        }
-        let staged = self.upload(ObjectPath::new(ACCOUNT, CONTAINER, bucket), POLICY, false).finish().await?;
-        self.commit(staged, NewObject::reserved(), Precondition::None).await.map(drop)
-    }
-
-    #[doc(hidden)]
-    pub async fn due_buckets(&self, marker: Option<String>) -> Result<DueBuckets, StoreError> {
-        let query = ListQuery { marker, limit: PAGE, ..ListQuery::default() };
-        let page = match self.list_objects(ACCOUNT, CONTAINER, query).await {
-            Err(StoreError::NoContainer) => return Ok(DueBuckets::default()),
-            listed => listed?,
-        };
-        let next = page.entries.last().filter(|_| page.truncated).map(|entry| entry.name().to_owned());
-        let (now, day) = (self.confirmed_now(), self.lifecycle_settings().day);
-        let due = page.entries.into_iter().filter_map(|entry| {
-            let Entry::Row(row) = entry else { return None };
-            let due = row.extra(DUE).and_then(|due| due.parse::<u64>().ok()).unwrap_or(0);
-            // A time that is further away was set with a longer day or a wrong clock.
-            let is_due = due <= now || due - now > day.saturating_mul(2);
-            (is_due && self.scans(&row.name)).then_some(row.name)
-        });
-        Ok(DueBuckets { names: due.collect(), next })
-    }
-
     /// A bucket is scanned by the first live node that holds its record. Two scans at once only duplicate work.
     #[doc(hidden)]
     pub fn scans(&self, bucket: &str) -> bool {
@@ -104,38 +49,5 @@ impl Store {
         let live =
             replicas.iter().map(|replica| replica.node.health()).find(|health| *health != Health::Down);
         live == Some(Health::Local)
-    }
-
-    #[doc(hidden)]
-    pub async fn scheduled(&self, bucket: &str) -> Result<Scheduled, StoreError> {
-        let path = ObjectPath::new(ACCOUNT, CONTAINER, bucket);
-        let record = self.head(&path, POLICY).await?;
-        Ok(Scheduled {
-            path,
-            written: record.timestamp,
-            position: record.header(POSITION).map(str::to_owned),
-        })
-    }
-
-    /// Records when the bucket is scanned next, and from which position.
-    #[doc(hidden)]
-    pub async fn reschedule(
-        self: &Arc<Self>,
-        entry: &Scheduled,
-        due: u64,
-        position: Option<String>,
-    ) -> Result<(), StoreError> {
-        let object = NewObject {
-            headers: position.map(|position| (POSITION.into(), position)).into_iter().collect(),
-            listing: vec![(DUE.into(), due.to_string())],
-            ..NewObject::default()
-        };
-        let staged = self.upload(entry.path.clone(), POLICY, false).finish().await?;
-        self.commit(staged, object, Precondition::Is(entry.written)).await.map(drop)
-    }
-
-    #[doc(hidden)]
-    pub async fn unschedule(self: &Arc<Self>, entry: &Scheduled) -> Result<(), StoreError> {
-        self.delete_object(&entry.path, POLICY, Precondition::Is(entry.written)).await.map(drop)
     }
 }

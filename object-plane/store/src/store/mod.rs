@@ -80,7 +80,6 @@ pub use integrity::{Finding, Inspection};
 pub use internal::AUDIT_ACCOUNT;
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use lifecycle::LifecycleSettings;
-pub use lifecycle::Scheduled;
 pub use listing::go_on_after;
 pub use moves::{Amount, MovePlan, MoveReport};
 pub use moves::{DataLocation, Outcome as MoveOutcome, Stored, Target, Throttle, data_policy};

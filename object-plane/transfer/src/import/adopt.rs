@@ -7,11 +7,10 @@
 use bytes::Bytes;
 use kodiak_storage_api::{ObjectRecord, Timestamp, VersionId};
 use kodiak_store::store::transfer::{
-    CHECKED, Check, Description, ENCRYPTED, EXACT_TIME, FINGERPRINT, IMPORT, Incoming, Listed, may_be_imported, optional, set,
+    CHECKED, Check, Description, ENCRYPTED, EXACT_TIME, FINGERPRINT, IMPORT, Incoming, Listed,
+    may_be_imported, optional, set,
 };
-use kodiak_store::store::{
-    DELETE_MARKER, NewObject, Precondition, Staged, StoreError,
-};
+use kodiak_store::store::{DELETE_MARKER, NewObject, Precondition, Staged, StoreError};
 
 use super::stub::make_stub;
 use super::{Import, Importer};

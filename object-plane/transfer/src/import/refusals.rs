@@ -1,6 +1,5 @@
 //! Remembers a refused import of a whole remote. If no bucket has started, nothing else shows that it is missing.
 
-
 use bytes::Bytes;
 use kodiak_store::store::{NewObject, Precondition, StoreError};
 

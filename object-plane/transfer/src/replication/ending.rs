@@ -191,36 +191,66 @@ pub(crate) async fn finish_withdrawals(job: &Job) -> Stored<()> {
 
 async fn send(job: &Job, bucket: Option<Arc<Directory>>, state: &State, is_kodiak: bool) -> Result<()> {
     let source = bucket.clone().unwrap_or_else(|| job.empty_bucket());
-    // A remote that is no longer configured matters only if something must be sent.
-    let opened = Sender::without_rules(job, source, state, is_kodiak);
-    let sender = || opened.as_ref().map_err(|error| TransferError::Unavailable(error.to_string()));
-
-    let send_change = |change: Change, since: u64| async move {
-        let sent = async { Box::pin(sender()?.withdraw_change(&change)).await }.await;
-        job.settle(&change.key, sent, since).await
-    };
-    job.for_each_kept(send_change).await?;
+    let withdrawer = Withdrawer { job, sender: Sender::without_rules(job, source, state, is_kodiak) };
+    withdrawer.send_changes().await?;
 
     let Some(ending) = &state.ending else { return Ok(()) };
-    let retries = job.id.keys();
-    // A change that has failed once is known only by its key.
-    while (is_kodiak || state.has_public_copies) && retries.exists(&job.store).await? {
-        let rows = retries.rows(&job.store, None, PAGE).await?;
-        for row in &rows {
-            let sent = async { Box::pin(sender()?.withdraw_key(&row.name, Task::Repair)).await }.await;
-            job.settle(&row.name, sent, ending.since).await?;
-            retries.remove(&job.store, &row.name, Precondition::None).await?;
-        }
-        if rows.len() < PAGE {
-            break;
-        }
+    if is_kodiak || state.has_public_copies {
+        withdrawer.send_retries(ending.since).await?;
+    }
+    match bucket.filter(|_| ending.needs_scan) {
+        Some(bucket) => withdrawer.scan(&bucket, ending.since).await,
+        None => Ok(()),
+    }
+}
+
+/// Makes copies private for a job without rules.
+struct Withdrawer<'a> {
+    job: &'a Job,
+    /// A remote that is no longer configured matters only if something must be sent.
+    sender: Result<Sender>,
+}
+
+impl Withdrawer<'_> {
+    fn sender(&self) -> Result<&Sender> {
+        self.sender.as_ref().map_err(|error| TransferError::Unavailable(error.to_string()))
     }
 
-    let Some(bucket) = bucket.filter(|_| ending.needs_scan) else { return Ok(()) };
-    let keys = local_keys(&job.store, &bucket, None, false, |_| true);
-    let scan = keys.try_for_each_concurrent(CONCURRENT_KEYS, |key| async move {
-        let sent = async { Box::pin(sender()?.withdraw_key(&key.name, Task::All)).await }.await;
-        job.settle(&key.name, sent, ending.since).await
-    });
-    scan.await
+    async fn send_changes(&self) -> Result<()> {
+        let send_change = |change: Change, since: u64| async move {
+            let sent = async { Box::pin(self.sender()?.withdraw_change(&change)).await }.await;
+            self.job.settle(&change.key, sent, since).await
+        };
+        self.job.for_each_kept(send_change).await
+    }
+
+    /// A change that has failed once is known only by its key.
+    async fn send_retries(&self, since: u64) -> Result<()> {
+        let store = &self.job.store;
+        let retries = self.job.id.keys();
+        while retries.exists(store).await? {
+            let rows = retries.rows(store, None, PAGE).await?;
+            for row in &rows {
+                self.send_key(&row.name, Task::Repair, since).await?;
+                retries.remove(store, &row.name, Precondition::None).await?;
+            }
+            if rows.len() < PAGE {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn scan(&self, bucket: &Arc<Directory>, since: u64) -> Result<()> {
+        let keys = local_keys(&self.job.store, bucket, None, false, |_| true);
+        keys.try_for_each_concurrent(CONCURRENT_KEYS, |key| async move {
+            self.send_key(&key.name, Task::All, since).await
+        })
+        .await
+    }
+
+    async fn send_key(&self, key: &str, task: Task<'_>, since: u64) -> Result<()> {
+        let sent = async { Box::pin(self.sender()?.withdraw_key(key, task)).await }.await;
+        self.job.settle(key, sent, since).await
+    }
 }

@@ -3,10 +3,10 @@
 //! A version is left out only if it came from the bucket that now lacks it. It stays in this bucket either way.
 
 use kodiak_storage_api::{Directory, ObjectRecord, VersionId};
+use kodiak_store::store::StoreError;
 use kodiak_store::store::transfer::{
     EDITED, ORIGIN, Offer, REPLICA, ROLE, SENDER, field, is_replica, revision_of,
 };
-use kodiak_store::store::StoreError;
 
 use super::pairing::Peer;
 use super::sender::Sender;

@@ -1,9 +1,9 @@
 //! Sends versions to another Kodiak, which takes them in any order and any number of times.
 
-use kodiak_store::store::transfer::{Offer, Outcome, revision_of};
 use kodiak_storage_api::VersionId;
 use kodiak_store::large;
 use kodiak_store::store::is_null;
+use kodiak_store::store::transfer::{Offer, Outcome, revision_of};
 
 use super::sender::{FirstFailure, Sender, Source, Task, differs};
 use crate::TransferError;

@@ -21,8 +21,8 @@ mod withdrawal;
 
 use std::sync::Arc;
 
-use kodiak_store::store::transfer::{ORIGIN, REPLICA, REPLICATION_SETTING, field, tags, set, is_importing};
 use kodiak_storage_api::{Directory, ObjectRecord};
+use kodiak_store::store::transfer::{ORIGIN, REPLICA, REPLICATION_SETTING, field, is_importing, set, tags};
 use kodiak_store::store::{BucketSetting, StoreError, Versioning, is_delete_marker};
 use serde::{Deserialize, Serialize};
 

@@ -7,9 +7,7 @@ use kodiak_store::store::quota::Growth;
 use kodiak_store::store::transfer::{
     Incoming, Offer, Outcome, REPLICA, REVISION, ROLE, SENDER, entry_name, is_importing, is_replica, set,
 };
-use kodiak_store::store::{
-    Actor, ByteStream, StoreError, WriteError,
-};
+use kodiak_store::store::{Actor, ByteStream, StoreError, WriteError};
 
 use super::pairing::{IDENTITY, Peer, identity};
 use super::require_versioning;

@@ -28,6 +28,7 @@ use crate::s3::S3Front;
 use crate::s3::call::Call;
 use crate::s3::error::S3Error;
 use crate::s3::iam::declared::{IamPlan, Snapshot};
+use crate::s3::lifecycle::Schedule;
 use crate::store::{BucketSetting, LockConfiguration, OUTLAST, StoreError};
 
 pub(super) const CONCURRENT_BUCKETS: usize = 32;
@@ -288,7 +289,7 @@ impl S3Front {
         // As in PutBucketLifecycleConfiguration, the scan is scheduled both before and after the rules change.
         let scans = plan.changed.contains(&Setting::Lifecycle);
         if scans {
-            self.store.schedule_scan(&plan.after.name).await?;
+            Schedule::of(&self.store).schedule_scan(&plan.after.name).await?;
         }
         // A client may have set a stronger lock since the plan.
         if locks && let Some(now) = self.store.find_bucket(account, name).await? {
@@ -310,7 +311,7 @@ impl S3Front {
             self.store.update_container(account, name, headers).await?;
         }
         if scans {
-            self.store.schedule_scan(&plan.after.name).await?;
+            Schedule::of(&self.store).schedule_scan(&plan.after.name).await?;
         }
         Ok(())
     }

@@ -15,8 +15,9 @@ use tokio::sync::watch;
 use super::expire::expire;
 use super::rules::{Day, Lifecycle};
 use super::scan::{Candidate, Position, Scan};
+use super::schedule::{Schedule, Scheduled};
 use super::transition::{Due, transition};
-use crate::store::{MoveOutcome, Scheduled, SharedStore, StoreError, Throttle};
+use crate::store::{MoveOutcome, SharedStore, StoreError, Throttle};
 
 /// The job belongs to the node and not to a device. Status output shows this name in place of a device.
 const NAME: &str = "lifecycle";
@@ -83,7 +84,7 @@ impl Worker {
     async fn pass(&self) -> Result<(), StoreError> {
         let (mut marker, mut unfinished, mut result) = (None, false, Ok(()));
         loop {
-            let due = self.store.due_buckets(marker).await?;
+            let due = Schedule::of(&self.store).due_buckets(marker).await?;
             for bucket in &due.names {
                 if self.job.status().running.is_none() {
                     self.job.begin(None);
@@ -107,14 +108,17 @@ impl Worker {
 
     /// Handles one page of a bucket and saves the position. Returns whether the scan continues.
     async fn turn(&self, name: &str) -> Result<bool, StoreError> {
-        let entry = self.store.scheduled(name).await?;
+        let entry = Schedule::of(&self.store).scheduled(name).await?;
         let Some((bucket, lifecycle)) = self.rules(name).await? else {
             self.store.forget_failed_transition(name);
             return self.retire(&entry).await.map(|()| false);
         };
         let now = self.store.confirmed_now();
         if crate::store::transfer::is_importing(&bucket) {
-            return self.store.reschedule(&entry, now + RETRY.min(self.day.0), None).await.map(|()| false);
+            return Schedule::of(&self.store)
+                .reschedule(&entry, now + RETRY.min(self.day.0), None)
+                .await
+                .map(|()| false);
         }
         let saved = entry.position.as_deref().and_then(|saved| serde_json::from_str(saved).ok());
         let mut progress =
@@ -132,14 +136,14 @@ impl Worker {
         progress.failed |= self.transition_all(name, page.transitions).await;
         if let Some(position) = page.next {
             let saved = serde_json::to_string(&Progress { position, ..progress }).ok();
-            return self.store.reschedule(&entry, 0, saved).await.map(|()| true);
+            return Schedule::of(&self.store).reschedule(&entry, 0, saved).await.map(|()| true);
         }
         if !progress.failed {
             self.store.forget_failed_transition(name);
         }
         let midnight = self.day.midnight_after(progress.begun, 0);
         let due = if progress.failed { midnight.min(self.store.confirmed_now() + RETRY) } else { midnight };
-        self.store.reschedule(&entry, due, None).await.map(|()| false)
+        Schedule::of(&self.store).reschedule(&entry, due, None).await.map(|()| false)
     }
 
     async fn rules(&self, name: &str) -> Result<Option<(Arc<Directory>, Arc<Lifecycle>)>, StoreError> {
@@ -156,7 +160,7 @@ impl Worker {
         if entry.written.seconds() + ENTRY_GRACE > self.store.confirmed_now() {
             return Ok(());
         }
-        self.store.unschedule(entry).await
+        Schedule::of(&self.store).unschedule(entry).await
     }
 
     /// Returns whether any of them failed.

@@ -6,6 +6,7 @@ mod parse;
 mod render;
 mod rules;
 mod scan;
+mod schedule;
 #[cfg(test)]
 mod tests;
 mod transition;
@@ -20,6 +21,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 pub use job::run_lifecycle;
 pub(super) use parse::parse;
 pub(super) use rules::Lifecycle;
+pub(super) use schedule::Schedule;
 
 use super::S3Front;
 use super::call::Call;
@@ -83,9 +85,9 @@ impl S3Front {
         }
         self.store.require_upgraded("lifecycle rules").await?;
         // The first entry ensures that no crash leaves rules unscheduled. The second restarts a scan by the old rules.
-        self.store.schedule_scan(&bucket.name).await?;
+        Schedule::of(&self.store).schedule_scan(&bucket.name).await?;
         self.store.put_setting::<Lifecycle>(&bucket, stored).await?;
-        self.store.schedule_scan(&bucket.name).await?;
+        Schedule::of(&self.store).schedule_scan(&bucket.name).await?;
         let builder = Response::builder().header(TRANSITION_MINIMUM, transition_minimum(&lifecycle));
         Ok(builder.header("content-length", 0).body(empty())?)
     }

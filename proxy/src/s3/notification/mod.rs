@@ -12,9 +12,7 @@ use super::S3Front;
 use super::call::Call;
 use super::error::{Answer, S3Error};
 use crate::http::{RequestBody, empty};
-use crate::store::{
-    Actor, Announced, DestinationKind, EventAction, EventRule, EventRules, StoreError,
-};
+use crate::store::{Actor, Announced, DestinationKind, EventAction, EventRule, EventRules, StoreError};
 
 const SKIP_VALIDATION: &str = "x-amz-skip-destination-validation";
 /// The longest stored configuration. It is part of the bucket's record, which every request reads.

@@ -64,6 +64,7 @@ pub(in crate::s3) fn is_form(parts: &Parts) -> bool {
 
 fn refused(why: impl std::fmt::Display) -> S3Error {
     S3Error::denied(format!("Invalid according to Policy: {why}"))
+        .traced_as("The form does not meet its policy.")
 }
 
 /// A policy whose signature is right: the least and most bytes of the file, if it allows the form.

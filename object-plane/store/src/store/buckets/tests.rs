@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use crate::store::fence::UNDO;
-use crate::store::fixture::{Fixture, POLICY};
+use crate::store::fixture::POLICY;
 use crate::store::versions::versions_container;
 use crate::store::{
     ENABLED, EncryptionSettings, Mode, NewObject, Nodes, Placement, Precondition, SharedStore, Store,
