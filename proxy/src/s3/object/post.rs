@@ -64,6 +64,7 @@ pub(in crate::s3) fn is_form(parts: &Parts) -> bool {
 
 fn refused(why: impl std::fmt::Display) -> S3Error {
     S3Error::denied(format!("Invalid according to Policy: {why}"))
+        .traced_as("The form does not meet its policy.")
 }
 
 /// A policy whose signature is right: the least and most bytes of the file, if it allows the form.
@@ -192,7 +193,7 @@ impl S3Front {
             let (secret, holder) = self.key_holder(access_key, fields.get(SESSION_TOKEN)).await?;
             let given = STANDARD.decode(fields.get("signature").ok_or_else(missing)?).unwrap_or_default();
             let verify = |secret: &Secret| same_signature(&sha1_mac(secret, policy), &given);
-            self.verify_with(access_key, secret, verify).await?;
+            self.iam.verify_with(access_key, secret, verify).await?;
             return Ok(Sender::of(holder, signature(false)));
         }
         let scope = fields.get("x-amz-credential").ok_or_else(missing)?;
@@ -211,7 +212,7 @@ impl S3Front {
             let key = self.keys.get(access_key, secret, date, region);
             same_signature(&sign(&key, policy.as_bytes()), &given)
         };
-        self.verify_with(access_key, secret, verify).await?;
+        self.iam.verify_with(access_key, secret, verify).await?;
         Ok(Sender::of(holder, signature(true)))
     }
 }
