@@ -114,10 +114,13 @@ class Syntax:
 
 
 class Crate(Syntax):
-    """`facts` has pairs of a public path and a fact."""
+    """`facts` has pairs of a public path and a fact. Re-exports from the `internal` crates count as its own items."""
 
-    def __init__(self, document):
+    def __init__(self, document, internal=None):
         super().__init__(document)
+        self.internal = internal or {}
+        self.paths = {int(item_id): summary for item_id, summary in document["paths"].items()}
+        self.ids = {(it["kind"], *it["path"]): item_id for item_id, it in self.paths.items() if it["crate_id"] == 0}
         self.index = {int(item_id): item for item_id, item in document["index"].items()}
         self.facts = set(self.members(self.crate, self.index[document["root"]]))
 
@@ -127,6 +130,9 @@ class Crate(Syntax):
             kind, it = variant(item["inner"])
             if kind != "use":
                 yield from self.export(f"{path}::{item['name']}", item)
+            elif (summary := self.paths.get(it["id"])) and summary["path"][0] in self.internal:
+                home = self.internal[summary["path"][0]]
+                yield from home.export(f"{path}::{it['name']}", home.index[home.ids[summary["kind"], *summary["path"]]])
             elif it["id"] not in self.index:
                 name = "*" if it["is_glob"] else it["name"]
                 yield f"{path}::{name}", f"use {self.name(it['id'], it['source'])}"
@@ -228,7 +234,7 @@ def cargo(*arguments, **variables):
 
 
 def workspace_facts():
-    """Returns the facts of each library. Crates with `publish = false` are tools, and make no promise."""
+    """Returns the facts of each library. A crate with `publish = false` promises only what another re-exports."""
     metadata = json.loads(cargo("metadata", "--no-deps", "--format-version=1"))
     target = Path(metadata["target_directory"])
     # JSON output is unstable. Only rustdoc gets RUSTC_BOOTSTRAP, because build scripts would recompile everything.
@@ -237,9 +243,16 @@ def workspace_facts():
     wrapper.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')
     wrapper.chmod(0o755)
     cargo("doc", "--workspace", "--lib", "--no-deps", RUSTDOC=str(wrapper), RUSTDOCFLAGS=" ".join(JSON_OUTPUT))
-    targets = [it for package in metadata["packages"] if package["publish"] != [] for it in package["targets"]]
-    names = [it["name"] for it in targets if "lib" in it["kind"]]
-    return {name: Crate(json.loads((target / f"doc/{name}.json").read_bytes())).facts for name in names}
+
+    def libraries(packages):
+        names = [it["name"] for package in packages for it in package["targets"] if "lib" in it["kind"]]
+        return {name: json.loads((target / f"doc/{name}.json").read_bytes()) for name in names}
+
+    hidden = [package for package in metadata["packages"] if package["publish"] == []]
+    internal = libraries(package for package in hidden if "/object-plane/" in package["manifest_path"])
+    internal = {name: Crate(document) for name, document in internal.items()}
+    published = libraries(package for package in metadata["packages"] if package not in hidden)
+    return {name: Crate(document, internal).facts for name, document in published.items()}
 
 
 def write_list(file, facts):

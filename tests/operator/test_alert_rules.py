@@ -25,7 +25,7 @@ LATE_METRICS = {
     "kodiak_audit_damaged_total": "storage-node/src/repair/audit.rs",
     "kodiak_queue_dead_letters": "service/src/queue/upkeep.rs",
     "kodiak_requests_throttled_total": "proxy/src/rate_limits/mod.rs",
-    "kodiak_replication_oldest_seconds": "proxy/src/store/transfer/replication/run.rs",
+    "kodiak_replication_oldest_seconds": "object-plane/transfer/src/replication/run.rs",
 }
 
 

@@ -144,7 +144,7 @@ fn every_iam_action_that_writes_has_a_sentence() {
     let requests = source("tests/interface/actions-iam.txt");
     let released =
         requests.lines().filter(|line| !line.starts_with('#')).filter_map(|it| it.split(' ').nth(1));
-    let table = section("proxy/src/s3/iam/api/mod.rs", "const ACTIONS", "\n];");
+    let table = section("object-plane/iam/src/api/mod.rs", "const ACTIONS", "\n];");
     let served = table.lines().filter_map(|line| line.strip_prefix("    (\"")?.split('"').next());
 
     // A name with `*` stands for several kinds, and the released requests have each of them.

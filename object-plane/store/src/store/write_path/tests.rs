@@ -7,8 +7,12 @@ const LOW_LEVEL: &str = "archive assemble assemble_as commit commit_as delete_ar
                          update_object upload assemble_in_mode commit_in_mode delete_in_mode \
                          restore_version update_metadata";
 /// The code that changes users' objects, from the workspace's root.
-const HANDLERS: [&str; 4] =
-    ["proxy/src/s3", "proxy/src/swift", "proxy/src/large", "node/src/control_plane/containers.rs"];
+const HANDLERS: [&str; 4] = [
+    "proxy/src/s3",
+    "proxy/src/swift",
+    "object-plane/store/src/large",
+    "node/src/control_plane/containers.rs",
+];
 const ALLOWED: [(&str, &str); 3] = [
     // Incomplete uploads and their parts are objects of hidden accounts.
     ("proxy/src/s3/multipart", "commit delete_object forget update_object upload"),
