@@ -1,9 +1,11 @@
 //! The front door: [`swift`] and [`s3`] as siblings over one typed object API, [`store`].
 //!
 //! Does not know RocksDB or how devices store objects. Its only local files are the spool of the
-//! [`audit`] trail. [`store`], [`large`], [`observe`] and [`overload`] re-export the released part of `kodiak-store`. In the order a request meets them: `server` accepts and bounds
+//! [`audit`] trail. In the order a request meets them: `server` accepts and bounds
 //! it, `swift` or `s3` authenticates it and translates it, [`store::Store`] places, replicates and
 //! merges, and a [`kodiak_storage_api::StorageNode`] stores.
+//!
+//! [`store`], [`large`], [`observe`] and [`overload`] re-export the released part of `kodiak-store`.
 
 // Proving that the handlers' nested futures are `Send` exceeds the default.
 #![recursion_limit = "256"]

@@ -1,6 +1,9 @@
 //! The contract between the proxy and the storage nodes.
 //!
-//! Knows neither HTTP nor RocksDB. In the order a request meets them: an [`ObjectPath`] names an
+//! It also has what both sides share: the transport between nodes ([`remote`]), memory budgets ([`budget`]), fair
+//! queues ([`fair`]) and the state of background [`jobs`].
+//!
+//! Knows neither the client APIs nor RocksDB. In the order a request meets them: an [`ObjectPath`] names an
 //! object, an [`ObjectKey`] places it, an [`ObjectWrite`] carries a [`Version`] of it to a device
 //! through [`StorageNode`], and a [`Row`] shows it in the listing of its container, which is a
 //! [`Directory`] as an account is (an account's rows are containers).

@@ -29,13 +29,16 @@ def brackets(parts):
 class Syntax:
     """Writes rustdoc's types as Rust, without parameter names or module paths, which may change freely."""
 
-    def __init__(self, document):
+    def __init__(self, document, relatives=()):
+        """The items of the crates `relatives` are named as this crate's own."""
         self.paths = document["paths"]
         self.crate = self.paths[str(document["root"])]["path"][0]
+        self.relatives = relatives
 
     def name(self, item_id, written):
         path = self.paths[str(item_id)]["path"] if str(item_id) in self.paths else [self.crate, *written.split("::")]
-        return path[-1] if path[0] in ("alloc", "core", "std", self.crate) else f"{path[0]}::{path[-1]}"
+        is_plain = path[0] in ("alloc", "core", "std", self.crate, *self.relatives)
+        return path[-1] if is_plain else f"{path[0]}::{path[-1]}"
 
     def path(self, path):
         return self.name(path["id"], path["path"]) + self.arguments(path["args"])
@@ -117,10 +120,9 @@ class Crate(Syntax):
     """`facts` has pairs of a public path and a fact. Re-exports from the `internal` crates count as its own items."""
 
     def __init__(self, document, internal=None):
-        super().__init__(document)
         self.internal = internal or {}
-        self.paths = {int(item_id): summary for item_id, summary in document["paths"].items()}
-        self.ids = {(it["kind"], *it["path"]): item_id for item_id, it in self.paths.items() if it["crate_id"] == 0}
+        super().__init__(document, relatives=tuple(self.internal))
+        self.ids = {(it["kind"], *it["path"]): int(key) for key, it in self.paths.items() if it["crate_id"] == 0}
         self.index = {int(item_id): item for item_id, item in document["index"].items()}
         self.facts = set(self.members(self.crate, self.index[document["root"]]))
 
@@ -130,7 +132,7 @@ class Crate(Syntax):
             kind, it = variant(item["inner"])
             if kind != "use":
                 yield from self.export(f"{path}::{item['name']}", item)
-            elif (summary := self.paths.get(it["id"])) and summary["path"][0] in self.internal:
+            elif (summary := self.paths.get(str(it["id"]))) and summary["path"][0] in self.internal:
                 home = self.internal[summary["path"][0]]
                 yield from home.export(f"{path}::{it['name']}", home.index[home.ids[summary["kind"], *summary["path"]]])
             elif it["id"] not in self.index:

@@ -298,8 +298,8 @@ class OneDisk(Cloud):
     def _wait_until_writes_are_noted(self) -> None:
         """A copy that lacks only the last seconds before a crash cannot be told from the current file."""
         machine = self.victim.folder.parent
-        wait_until("the database is idle", lambda: (machine / "data/control.db-wal").stat().st_size == 0)
-        notes = {disk / "log-end.json": last_change(disk.glob("volumes/*.vol")) for disk in machine.glob("d?")}
+        notes = {machine / "data/database.generation": last_change(machine.glob("data/control.db-wal"))}
+        notes |= {disk / "log-end.json": last_change(disk.glob("volumes/*.vol")) for disk in machine.glob("d?")}
         wait_until("the writes are noted", lambda: all(last_change([note]) >= at for note, at in notes.items()))
 
 

@@ -119,6 +119,7 @@ pub struct ImportedKey {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Role {
     pub trust: String,
     pub max_session: u64,
@@ -126,6 +127,7 @@ pub struct Role {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Versions {
     pub all: BTreeMap<u64, Version>,
     pub default: u64,
@@ -135,6 +137,7 @@ pub struct Versions {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct Version {
     pub document: String,
     pub created: u64,

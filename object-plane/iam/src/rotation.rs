@@ -29,6 +29,7 @@ const SESSIONS_END: u64 = 48 * HOUR;
 
 /// An access key of an earlier version.
 #[derive(Serialize)]
+#[non_exhaustive]
 pub struct OldKey {
     pub access_key: String,
     pub account: String,

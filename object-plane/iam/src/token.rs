@@ -48,6 +48,7 @@ pub struct Claims {
 
 /// The credential that a chain of sessions started with. Every request checks that it is still valid.
 #[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Origin {
     /// An access key and its [`TokenKey::fingerprint`].
     Key(String, u64),

@@ -38,6 +38,7 @@ const AUDITED: [&str; 16] = [
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Service {
     Sts,
     Iam,

@@ -122,6 +122,7 @@ impl Algorithm {
 }
 
 /// A checksum being made.
+#[non_exhaustive]
 pub enum Hasher {
     Crc(Algorithm, Box<Crc>),
     Sha1(Sha1),

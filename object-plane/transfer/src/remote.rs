@@ -12,6 +12,7 @@ use super::Link;
 
 /// The text is shown to the operator and the bucket's owner, so it holds no secret and no URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum TransferError {
     /// No response, a timeout, throttling, a server error or a response that cannot be parsed.
     #[error("{0}")]

@@ -16,6 +16,7 @@ mod listener;
 mod migrate;
 #[cfg(test)]
 mod outage_tests;
+mod pairing;
 mod postgres;
 mod record;
 mod select;
@@ -144,6 +145,7 @@ struct Writers {
     /// The key of PostgreSQL's advisory lock.
     lock: i64,
     is_suspended: Arc<AtomicBool>,
+    stamps: pairing::Stamps,
 }
 
 impl Database {
@@ -172,7 +174,14 @@ impl Database {
             None => (Kind::Sqlite, Connections::Sqlite(open_sqlite(settings).await?)),
         };
         let turn = Arc::new(Semaphore::new(1));
-        let writers = Writers { connections, kind, turn, lock: WRITERS, is_suspended: Arc::default() };
+        let writers = Writers {
+            connections,
+            kind,
+            turn,
+            lock: WRITERS,
+            is_suspended: Arc::default(),
+            stamps: Default::default(),
+        };
         let groups = group::Groups::start(writers.clone());
         let file = Some(settings.file.clone()).filter(|_| kind == Kind::Sqlite);
         Ok(Database { groups, writers, url: settings.url.clone(), file })
@@ -316,7 +325,10 @@ impl Database {
 
 async fn open_sqlite(settings: &DatabaseSettings) -> Result<AnyPool, sqlx::Error> {
     // Others must not read what is in it; SQLite gives its log the same mode.
-    OpenOptions::new().append(true).create(true).mode(0o600).open(&settings.file)?;
+    let created = OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(&settings.file)?;
+    pairing::check(&created, &settings.file)?;
+    // Closing it later would release the locks that SQLite holds on the file.
+    drop(created);
     let file = SqliteConnectOptions::new().filename(&settings.file);
     let options = AnyConnectOptions::from_url(&file.to_url_lossy())?;
     let pool = AnyPoolOptions::new()
@@ -360,7 +372,11 @@ impl Writers {
         };
         let deadline = timeouts::deadline(&connection).map(|own| own.min(started + timeouts::BEGIN));
         let transaction = timeouts::limit(deadline, Transaction::begin(connection, Some(begin))).await?;
-        Ok(Write::new(transaction, Some(turn), self.kind))
+        let mut write = Write::new(transaction, Some(turn), self.kind);
+        if self.kind == Kind::Sqlite {
+            write.stamp = self.stamps.begin(&mut write.transaction).await?;
+        }
+        Ok(write)
     }
 }
 
@@ -373,11 +389,20 @@ pub struct Write {
     waiting: bulk::Waiting,
     hasty: bool,
     then: Vec<Box<dyn FnOnce() + Send>>,
+    stamp: Option<pairing::DueStamp>,
 }
 
 impl Write {
     fn new(transaction: Transaction<'static, Any>, turn: Option<OwnedSemaphorePermit>, kind: Kind) -> Write {
-        Write { transaction, turn, kind, waiting: bulk::Waiting::default(), hasty: false, then: Vec::new() }
+        Write {
+            transaction,
+            turn,
+            kind,
+            waiting: bulk::Waiting::default(),
+            hasty: false,
+            then: Vec::new(),
+            stamp: None,
+        }
     }
 
     /// Makes it last: afterwards it is on stable storage. After a transient error it may or may not be committed.
@@ -388,6 +413,9 @@ impl Write {
     async fn end(mut self) -> Result<(), sqlx::Error> {
         if !self.waiting.run(&mut self.transaction).await? {
             return Err(sqlx::Error::RowNotFound);
+        }
+        if let Some(stamp) = self.stamp {
+            stamp.write(&mut self.transaction).await?;
         }
         timeouts::limit(timeouts::deadline(&self.transaction), self.transaction.commit()).await?;
         drop(self.turn);

@@ -5,7 +5,7 @@ mod open;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -72,6 +72,8 @@ pub struct Device {
     pub reserve: Arc<Reserve>,
     identity: LogIdentity,
     end: LogEnd,
+    /// The last open segment that [`Device::note_log_end`] has listed.
+    listed: AtomicU32,
     sender: queue::Sender,
     thread: Mutex<Option<JoinHandle<()>>>,
     stopping: AtomicBool,
@@ -342,8 +344,14 @@ impl Device {
         self.identity.list_segments(&self.shared.applier.volumes, open);
     }
 
-    /// See [`LogEnd::update`].
+    /// Lists a new segment, so that a start after a crash notices a foreign one. See also [`LogEnd::update`].
     pub fn note_log_end(&self) {
+        let open = self.shared.applied.lock().0;
+        if self.shared.applier.volumes.get(open).is_some()
+            && self.listed.fetch_max(open, Ordering::AcqRel) < open
+        {
+            self.list_segments();
+        }
         self.end.update(&self.shared, self.identity.id());
     }
 

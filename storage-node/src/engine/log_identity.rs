@@ -37,7 +37,7 @@ pub struct LogId(u64);
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Manifest {
     id: LogId,
-    /// By segment number. It lacks the segments that were created after the last checkpoint.
+    /// By segment number. It can lack a segment that was created just before a crash.
     salts: BTreeMap<u32, u32>,
     /// Of the segments that are no longer written.
     #[serde(default)]

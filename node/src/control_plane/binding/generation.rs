@@ -59,21 +59,6 @@ pub(super) async fn checkpoint(database: &Database) -> Result<bool> {
     Ok(!result.get::<bool>("busy")? && result.get::<i64>("log")? == result.get::<i64>("checkpointed")?)
 }
 
-/// Empties SQLite's log, unless it is in use. After a crash, the generation in it would hide that of an older file.
-///
-/// Call it only while the database is idle, because commits are slower while the log grows.
-pub(super) async fn empty_log(database: &Database) -> Result<()> {
-    let mut db = database.read().await?;
-    // A task of its own always restores the timeout. With a timeout, a wait for a reader would block every writer.
-    let task = tokio::spawn(async move {
-        row(&mut db, "PRAGMA busy_timeout = 0", values![]).await?;
-        let emptied = row(&mut db, "PRAGMA wal_checkpoint(TRUNCATE)", values![]).await;
-        row(&mut db, "PRAGMA busy_timeout = 10000", values![]).await?;
-        emptied.map(drop)
-    });
-    Ok(task.await??)
-}
-
 async fn select(db: &mut Connection) -> Result<Generation> {
     // SQLite does not expect another program to overwrite its file, and would respond from its cache.
     if db.backend_name() == "SQLite" {
@@ -94,7 +79,6 @@ async fn store(db: &mut Connection, generation: Generation) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use kodiak_service::db::DatabaseSettings;
     use kodiak_service::testing::on_each_database;
 
     use super::*;
@@ -117,29 +101,5 @@ mod tests {
             assert!(Generation::read(&database).await.unwrap().is_older_than(expected + 2));
         })
         .await;
-    }
-
-    async fn busy_timeout(db: &mut Connection) -> i64 {
-        row(db, "PRAGMA busy_timeout", values![]).await.unwrap().unwrap().get("timeout").unwrap()
-    }
-
-    #[tokio::test]
-    async fn the_log_is_emptied_only_while_no_reader_uses_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let settings = DatabaseSettings { file: folder.path().join("control.db"), ..Default::default() };
-        let database = Database::open(&settings).await.unwrap();
-        let log_length = || std::fs::metadata(folder.path().join("control.db-wal")).unwrap().len();
-        advance(&database, 0).await.unwrap();
-
-        let mut reader = database.read().await.unwrap();
-        execute(&mut reader, "BEGIN", values![]).await.unwrap();
-        select(&mut reader).await.unwrap();
-        empty_log(&database).await.unwrap();
-        assert!(log_length() > 0);
-
-        execute(&mut reader, "COMMIT", values![]).await.unwrap();
-        empty_log(&database).await.unwrap();
-        assert_eq!(log_length(), 0);
-        assert_eq!(busy_timeout(&mut database.read().await.unwrap()).await, busy_timeout(&mut reader).await);
     }
 }

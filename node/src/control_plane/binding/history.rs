@@ -124,12 +124,9 @@ impl History {
         while Instant::now() < end {
             sleep(SQLITE_INTERVAL).await;
             let covered = *self.covered_change.lock();
-            let followed = match self.last_sqlite_change().await {
-                None => Ok(()),
-                change if change == covered => generation::empty_log(database).await,
-                Some(_) => self.cover_change(database).await,
-            };
-            if let Err(error) = followed {
+            if self.last_sqlite_change().await != covered
+                && let Err(error) = self.cover_change(database).await
+            {
                 tracing::debug!(error = format!("{error:#}"), "failed to record the generation of a change");
             }
         }
@@ -144,11 +141,11 @@ impl History {
         self.record(number, 0).await
     }
 
-    /// When SQLite last wrote to its log, unless that is empty. A transaction that changes nothing does not count.
+    /// When SQLite last wrote to its log. A transaction that changes nothing does not count.
     async fn last_sqlite_change(&self) -> Option<SystemTime> {
         let mut log = self.settings.database.file.clone().into_os_string();
         log.push("-wal");
-        tokio::fs::metadata(log).await.ok().filter(|log| log.len() > 0)?.modified().ok()
+        tokio::fs::metadata(log).await.ok()?.modified().ok()
     }
 
     /// Call it after the last commit of this process. Every copy from before then becomes an older one.

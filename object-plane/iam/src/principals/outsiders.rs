@@ -19,6 +19,7 @@ use crate::{Iam, Result};
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
+#[non_exhaustive]
 pub struct Review {
     /// A message for each new principal that matches nobody.
     pub unmatched: Vec<String>,

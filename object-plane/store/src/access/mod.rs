@@ -61,6 +61,7 @@ pub struct Resource<'a> {
 
 /// What is known of the object.
 #[derive(Clone, Copy)]
+#[non_exhaustive]
 pub enum Object<'a> {
     /// It does not exist, or the action does not depend on it.
     Absent,

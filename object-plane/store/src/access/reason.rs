@@ -6,6 +6,7 @@ use super::Verdict;
 use crate::policy::Match;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Reason<'a> {
     Deny(Match<'a>),
     OutsideScope,

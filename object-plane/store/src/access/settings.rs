@@ -4,6 +4,7 @@ use kodiak_storage_api::Directory;
 
 /// S3's Object Ownership setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Ownership {
     ObjectWriter,
     BucketOwnerPreferred,

@@ -14,6 +14,7 @@ pub type Guard = Arc<dyn Fn(&Directory, Reading<'_>) -> bool + Send + Sync>;
 
 /// The object that a [`Guard`] decides on.
 #[derive(Clone, Copy)]
+#[non_exhaustive]
 pub struct Reading<'a> {
     /// Its name, or the prefix of a dynamic large object's segments.
     pub key: &'a str,

@@ -83,6 +83,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<ManifestEntry>, StoreError> {
 }
 
 /// A parsed manifest and its share of the memory budget.
+#[non_exhaustive]
 pub struct Loaded {
     pub entries: Vec<ManifestEntry>,
     pub charge: Charge,

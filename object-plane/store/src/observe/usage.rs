@@ -14,6 +14,7 @@ const MAX_BUCKETS: usize = 100_000;
 /// The body of a request for a [`Usage`].
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[non_exhaustive]
 pub struct UsageQuery {
     pub account: Option<String>,
     pub bucket: Option<String>,

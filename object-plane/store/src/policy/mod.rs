@@ -126,6 +126,7 @@ pub struct Signature {
 
 /// The part of the request that holds the signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum SignaturePlace {
     Header,
     Query,
@@ -134,6 +135,7 @@ pub enum SignaturePlace {
 
 /// Context that costs a read or a parse, so the caller supplies it only to policies that use it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Fact {
     ExistingTags,
     RequestTags,

@@ -14,6 +14,7 @@ use super::{Nodes, Placement, SharedStore, Store, Testing};
 pub const POLICY: PolicyIndex = PolicyIndex(0);
 
 /// A store with the account `a` and its container `c`.
+#[non_exhaustive]
 pub struct Fixture {
     pub store: SharedStore,
     pub node: Arc<MemoryNode>,

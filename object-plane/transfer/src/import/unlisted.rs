@@ -34,6 +34,7 @@ const NOT_IMPORTED: &str = "the import has finished, and this key or some of its
                             client has replaced or deleted them, import the source again with `start --to`";
 
 #[derive(Deserialize)]
+#[non_exhaustive]
 pub struct Unlisted {
     pub key: String,
     /// Any part of its versions. `None` if its metadata is damaged.

@@ -9,6 +9,7 @@ use crate::TransferError;
 /// What a target may be unable to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum Loss {
     Acl,
     Encryption,

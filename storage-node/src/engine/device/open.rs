@@ -144,6 +144,7 @@ impl Found {
             reserve,
             identity: self.identity,
             end: self.end,
+            listed: 0.into(),
             sender,
             thread: Mutex::new(Some(thread)),
             stopping: AtomicBool::new(false),

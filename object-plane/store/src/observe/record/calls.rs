@@ -69,6 +69,7 @@ impl Calls {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Outcome {
     Answered,
     Failed,

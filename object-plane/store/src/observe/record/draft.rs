@@ -17,6 +17,7 @@ const RESPONSE_ABORTED: &str = "ResponseAborted";
 
 /// A request is in exactly one phase at a time, so the phases add up to its duration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Phase {
     #[default]
     Auth,
@@ -63,6 +64,7 @@ impl std::ops::Deref for Text {
 
 /// What the fronts say of a request. Never put a secret here, or an unverified credential.
 #[derive(Clone, Default)]
+#[non_exhaustive]
 pub struct Names {
     /// The HTTP method, until the operation is known.
     pub operation: Text,

@@ -121,6 +121,7 @@ pub enum Scheme {
 
 /// The options of SSE-KMS. All are authenticated with the data key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct KmsOptions {
     /// As the client wrote it. Empty for the default key.
     pub key_id: String,

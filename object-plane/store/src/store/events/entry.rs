@@ -10,6 +10,7 @@ use crate::store::{LARGE_ETAG_SUFFIX, Versioning};
 
 /// A change that can cause an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum EventAction {
     Put,
     Post,

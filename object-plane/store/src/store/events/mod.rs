@@ -46,6 +46,7 @@ pub(super) struct Events {
 }
 
 /// What a successful change has done.
+#[non_exhaustive]
 pub enum Effect<'a> {
     Written(&'a Written),
     Deleted(&'a Deletion),

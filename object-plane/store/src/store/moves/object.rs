@@ -20,6 +20,7 @@ use crate::store::{Store, StoreError, WhichVersion, is_delete_marker};
 
 /// Where an object is to go.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Target {
     /// The policy of its bucket, which it follows from then on.
     Bucket(PolicyIndex),

@@ -19,6 +19,7 @@ pub(super) const INDIRECT: [&str; 3] =
 
 /// A change to one part of a version's lock.
 #[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
 pub enum LockChange {
     Retention(Option<Retention>, Bypass),
     LegalHold(bool),

@@ -49,6 +49,7 @@ impl LockMode {
 
 /// Whether the caller has asked for, and is permitted, a bypass of governance retention.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum Bypass {
     None,
     Governance,

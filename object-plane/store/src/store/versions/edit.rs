@@ -26,6 +26,7 @@ pub enum WhichVersion {
 
 /// A version after an edit.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct Edited {
     pub record: ObjectRecord,
     /// `None` for an object that is stored directly under its key.

@@ -16,6 +16,7 @@ type IsDue = Box<dyn Fn(&ObjectRecord) -> bool + Send + Sync>;
 type IsNoncurrentDue = Box<dyn Fn(&ObjectRecord, Noncurrent) -> bool + Send + Sync>;
 
 /// What to remove of a key.
+#[non_exhaustive]
 pub enum Remove {
     /// The current object. Versioning keeps it behind a delete marker.
     Current(Precondition),
