@@ -68,6 +68,13 @@ class WrongFile(Mistake):
         if keeps_changing and is_replaced and not has_failures:
             return
 
+        # The node may have begun log segments meanwhile, with writes that it has acknowledged.
+        if target.name == "volumes" and target.is_dir():
+            for name in self._made if isinstance(self._made, dict) else []:
+                replace(target / name, None)
+            run("cp", "--archive", "--no-target-directory", original, target)
+            return
+
         # SQLite would apply these to the restored file.
         for companion in target.parent.glob(f"{target.name}-*"):
             replace(companion, original.with_name(companion.name))
@@ -75,8 +82,8 @@ class WrongFile(Mistake):
 
     def subject(self) -> str:
         top = self.path.parts[0]
-        # An operator repairs or replaces a disk as a whole.
-        return re.escape(self.path.name) if top == "data" else rf"\b{top}\b"
+        # An operator repairs or replaces a disk as a whole, and restores SQLite's files together.
+        return re.escape(self.path.name.removesuffix("-wal")) if top == "data" else rf"\b{top}\b"
 
     def may_change_keys(self) -> bool:
         return self.path == Path("data/kodiak.toml")

@@ -19,6 +19,10 @@ use crate::values;
 
 /// A stamp costs three statements and a page of the log. A log that covers less time than this may have none.
 const INTERVAL: Duration = Duration::from_millis(20);
+/// A new database, or one from a release up to 0.4.0. The first stamp is random, which exposes another database's log.
+const UNSTAMPED: i32 = 0;
+/// Stamps are odd, so none is ever [`UNSTAMPED`].
+const STEP: i32 = 2;
 /// The offset of `PRAGMA user_version` in the first page.
 const STAMP_OFFSET: usize = 60;
 const LOG_HEADER_BYTES: usize = 32;
@@ -57,7 +61,10 @@ impl DueStamp {
             return Ok(());
         }
 
-        let next = (found.get::<i64>("user_version")? as i32).wrapping_add(1);
+        let next = match found.get::<i64>("user_version")? as i32 {
+            UNSTAMPED => rand::random::<i32>() | 1,
+            stamp => stamp.wrapping_add(STEP),
+        };
         // Without arguments, the statement takes no place in the cache of prepared ones.
         db.execute(AssertSqlSafe(format!("PRAGMA user_version = {next}"))).await?;
         *self.stamps.0.lock() = Some(Instant::now());
@@ -76,7 +83,7 @@ struct Found {
 impl Found {
     /// A log begins only when the file has all earlier changes, and the file receives nothing but the log's.
     fn is_pair(self) -> bool {
-        self.first.wrapping_sub(self.file) <= 1 && self.last.wrapping_sub(self.file) >= 0
+        self.first.wrapping_sub(self.file) <= STEP && self.last.wrapping_sub(self.file) >= 0
     }
 }
 
@@ -104,7 +111,7 @@ fn read(file: &File, log: &Path) -> Option<Found> {
     let mut stamp = [0; 4];
     file.read_exact_at(&mut stamp, STAMP_OFFSET as u64).ok()?;
     let (first, last) = stamps_in_log(BufReader::new(File::open(log).ok()?))?;
-    Some(Found { file: i32::from_be_bytes(stamp), first, last })
+    Some(Found { file: i32::from_be_bytes(stamp), first, last }).filter(|found| found.file != UNSTAMPED)
 }
 
 fn word(bytes: &[u8], offset: usize) -> u32 {
@@ -138,7 +145,7 @@ fn stamps_in_log(mut log: impl Read) -> Option<(i32, i32)> {
         }
 
         if word(head, 0) == 1 {
-            uncommitted = Some(word(page, STAMP_OFFSET) as i32);
+            uncommitted = Some(word(page, STAMP_OFFSET) as i32).filter(|stamp| *stamp != UNSTAMPED);
         }
         let is_commit = word(head, 4) != 0;
         if let Some(stamp) = uncommitted.take_if(|_| is_commit) {
@@ -245,10 +252,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_older_file_or_log_is_refused_and_stays_untouched() {
+    async fn an_older_or_foreign_file_or_log_is_refused_and_stays_untouched() {
         let states = history().await;
-        for (file, log) in [(&states[5].file, &states[2].log), (&states[1].file, &states[5].log)] {
-            let refusal = rows_with(file, log).await.unwrap_err();
+        let foreign = history().await;
+        for (file, log) in [(&states[5], &states[2]), (&states[1], &states[5]), (&states[5], &foreign[5])] {
+            let refusal = rows_with(&file.file, &log.log).await.unwrap_err();
             assert!(refusal.contains("control.db-wal do not belong together"), "{refusal}");
         }
     }
