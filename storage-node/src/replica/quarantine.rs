@@ -106,7 +106,15 @@ impl Damage {
             batch.delete_cf(family, key);
             return Ok(());
         };
-        tracing::error!(device = shared.name, object = self.object, item = ?self.key, reason, "quarantined a damaged item");
+        tracing::error!(
+            device = shared.name,
+            object = self.object,
+            item = ?self.key,
+            reason,
+            segment = %applier.volumes.path(self.location.volume).display(),
+            advice = "run `kodiak check` to see whether it has an intact replica",
+            "quarantined a damaged item"
+        );
         batch.sums.remove(place, digest);
         let value = Quarantined { key: self.key.clone(), reason, found: shared.clock.now() };
         batch.put_cf(family, key, encode(&value));
