@@ -55,6 +55,10 @@ fn due_work(
     work::next(device, kind, if at_once { u64::MAX } else { now }, limit, after)
 }
 
+fn has_lost_records(device: &Device) -> NodeError {
+    NodeError::Unavailable(format!("device {} has lost log records: see `kodiak status`", device.shared.name))
+}
+
 impl Node {
     async fn list_page(
         &self,
@@ -67,6 +71,12 @@ impl Node {
         device.courtesy.client();
         if !self.has_directory(index, key, Quorum::Read).await {
             return Err(Share::no_vote());
+        }
+        // The entries of an only replica are logged with their objects, on any device.
+        if let Some(damaged) = self.devices.open().find(|it| it.folder.lost_records().is_some())
+            && device.held.is_only_replica(Tree::Containers)
+        {
+            return Err(has_lost_records(&damaged));
         }
         let list = move |Device { shared, .. }: &Device| {
             let page = listing::list(&shared.applier.index, &key, &query, prefixes)?;
@@ -196,10 +206,7 @@ impl StorageNode for Node {
             return Err(Share::no_vote());
         }
         if device.folder.lost_records().is_some() && device.held.is_only_replica(Tree::Objects(key.policy)) {
-            return Err(NodeError::Unavailable(format!(
-                "device {} has lost log records: see `kodiak status`",
-                device.shared.name
-            )));
+            return Err(has_lost_records(&device));
         }
         read::object(&device, key, data).await.map_err(|error| locate(error, &device))
     }

@@ -204,7 +204,7 @@ class Trial:
         shifted = self.cloud.clock.shifted()
         advice = " ".join(self._status(node).messages) if node.is_running else last_words(node)
         files = [Path(file) for file in re.findall(r"delete (\S+/devices-\w+\.json) and restart", advice)]
-        for disk in re.findall(r"deleting (\S+)/lost-records\. .*? delete checkpoint\.json", advice):
+        for disk in re.findall(r"delete the device's checkpoint\.json\. .*? deleting (\S+)/lost-records", advice):
             files += [Path(disk, "lost-records"), Path(disk, "checkpoint.json")]
         if files:
             self.cloud.stop([node])

@@ -220,6 +220,17 @@ def test_an_only_replica_that_has_lost_records_is_not_copied(new_node):
     assert "lost log records" in refusal(node, "cluster", "policy", "add", "cold", "--erasure", "2+1")
 
 
+def test_listings_are_unavailable_until_lost_records_are_accepted(new_node):
+    node = new_node().up(*STORE_ONLY)
+    fill(node, count=1)
+    node.stop()
+    (node.folder / "d1/lost-records").touch()
+    assert swift(node.up()).send("GET", "/filled").status_code == 503
+
+    (node.folder / "d1/lost-records").unlink()
+    wait_until("the listing is served", lambda: swift(node).send("GET", "/filled").status_code == 200)
+
+
 def test_replicas_that_would_not_fit_are_refused(new_node, root):
     with small_disk(root / "small", "200m") as disk:
         node = new_node().up("--device", *(disk / name for name in "abcde"), "--replicas", 1, *STORE_ONLY)

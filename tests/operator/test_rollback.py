@@ -295,6 +295,23 @@ def test_an_only_replica_serves_once_it_is_accepted(new_node):
     assert "no rolled-back device d1" in refusal(node, "device", "accept", "d1")
 
 
+def test_an_intact_disk_backfills_the_other_one_after_a_crash(new_node):
+    node = standalone(new_node, "--devices", 2)
+    write(node, "old")
+    restore = snapshot(node, node.folder / "d1")
+    write(node, "new")
+    [positions] = node.folder.glob("positions*.json")
+    seen = positions.read_text()
+    write(node, "new")
+    wait_until("the node has noted a later position", lambda: positions.read_text() != seen)
+    node.kill()
+    restore()
+
+    wait_for_backfill(node.up())
+    assert DETECTED in node.log_text()
+    assert read(node) == {"new"}
+
+
 def test_the_original_of_an_only_replica_can_be_put_back(new_node):
     node = new_node().up("--services", "none", "--devices", 1)
     disk = node.folder / "d1"

@@ -71,8 +71,9 @@ impl LossWatch {
         let describe = |marker: &PathBuf| {
             format!(
                 "log records of an only replica were destroyed, so any object on that device may be missing or \
-                 outdated. They return 503 until you accept that by deleting {}. If you have an intact copy of the log \
-                 segment, first stop the node, put the copy back, and delete checkpoint.json in that folder",
+                 outdated. They and all listings return 503. If you have a current copy of the segment that the log \
+                 names, stop the node, put it back, and delete the device's checkpoint.json. With or without a copy, \
+                 resume by deleting {}",
                 marker.display()
             )
         };

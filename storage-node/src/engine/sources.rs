@@ -161,6 +161,10 @@ impl Sources {
         *self.peers.write() = peers;
     }
 
+    fn is_replicated(&self) -> bool {
+        self.folder.health.deadline.is_replicated.load(Ordering::Relaxed)
+    }
+
     fn peer(&self, source: usize) -> Option<Arc<Peer>> {
         self.peers.read().get(source)?.clone()
     }
@@ -177,7 +181,7 @@ impl Sources {
     ) -> Option<Checkpoint> {
         let peer = self.peer(source).filter(|peer| peer.pending.load(Ordering::Acquire))?;
         // The file may be an older copy, so `none` shortens the replay only where no entry can have arrived since.
-        let expects_none = !has_listings || self.folder.health.deadline.is_replicated.load(Ordering::Relaxed);
+        let expects_none = !has_listings || self.is_replicated();
         let mut state = self.state.lock();
         let source = state.current.sources.get_mut(&peer.name)?;
         // A source whose checkpoint has moved back may have been rolled back, and its log may have deleted entries.
@@ -202,8 +206,11 @@ impl Sources {
     }
 
     /// Records that a replay has put entries from a source's log. An older copy of the file does not know of them.
+    /// A replicated device has such entries in its own log too, so they make it depend on no other.
     pub fn recovered(&self, source: usize) {
-        let Some(peer) = self.peer(source).filter(|_| !self.is_rebuilt) else { return };
+        let Some(peer) = self.peer(source).filter(|_| !self.is_rebuilt && !self.is_replicated()) else {
+            return;
+        };
         if let Some(source) = self.state.lock().current.sources.get_mut(&peer.name) {
             source.entries = Entries::Unflushed;
             peer.flush.store(DIRTY, Ordering::Release);

@@ -252,3 +252,18 @@ async fn a_wrong_list_of_sources_hides_no_listing_entry_after_a_crash() {
         assert!(sources.contains(r#""flushed""#), "{mistake}: {sources}");
     }
 }
+
+#[tokio::test]
+async fn a_whole_replay_of_an_older_segment_reports_lost_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let rig = start(folder.path());
+    let mut spread = Spread::create(&rig).await;
+    let segment = segments(&folder.path().join("d1")).remove(0);
+    let older = fs::read(&segment).unwrap();
+    spread.put(&rig, "late", &[0]).await;
+    rig.stop();
+
+    fs::write(&segment, older).unwrap();
+    fs::remove_file(folder.path().join("d1/checkpoint.json")).unwrap();
+    assert_eq!(start(folder.path()).node.lost_record_markers(), [folder.path().join("d1/lost-records")]);
+}

@@ -91,6 +91,8 @@ impl Found {
         replayed.lost += u64::from(short_segment.is_some());
         rows::replay_own(&shared, checkpoint).map_err(node_failed)?;
         identity.review_lengths(&shared, is_replicated);
+        // The operator repeats the whole replay to recover lost records, which a short segment may lack too.
+        replayed.lost += u64::from(opened.is_rebuilt && identity.lacking().next().is_some());
         Ok(Found { shared: Arc::new(shared), replayed, folder: folder.clone(), identity, end })
     }
 

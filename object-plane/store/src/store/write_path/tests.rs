@@ -13,10 +13,12 @@ const HANDLERS: [&str; 4] = [
     "object-plane/store/src/large",
     "node/src/control_plane/containers.rs",
 ];
-const ALLOWED: [(&str, &str); 3] = [
+const ALLOWED: [(&str, &str); 4] = [
     // Incomplete uploads and their parts are objects of hidden accounts.
     ("proxy/src/s3/multipart", "commit delete_object forget update_object upload"),
     ("proxy/src/s3/lifecycle/expire.rs", "delete_object update_object"),
+    // So are the entries of the schedule.
+    ("proxy/src/s3/lifecycle/schedule.rs", "commit delete_object upload"),
     // After `Write::prepare`.
     ("proxy/src/s3/multipart/complete.rs", "assemble_in_mode link_interrupted"),
 ];
@@ -41,7 +43,7 @@ fn low_level_calls(source: &str) -> Vec<&'static str> {
 #[test]
 fn handlers_change_objects_only_through_the_write_path() {
     assert_eq!(low_level_calls("self.store\n    .commit_as(mode); write.commit(staged)"), ["commit_as"]);
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
     let mut found = Vec::new();
     for file in HANDLERS.iter().flat_map(|handlers| files(root.join(handlers))) {
         let allowed = ALLOWED.iter().filter(|(place, _)| file.starts_with(root.join(place)));
