@@ -48,7 +48,7 @@ impl Report {
 }
 
 impl Transfers {
-    /// See [`Store::transfer_status`].
+    /// See `Store::transfer_status`.
     pub async fn transfer_status(&self) -> Result<serde_json::Value, StoreError> {
         let mut reports = self.transfer_reports(None, None).await?;
         for job in Job::all(&self.store, String::new()).await? {

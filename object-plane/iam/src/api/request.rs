@@ -15,18 +15,12 @@ const MAX_PATH: usize = 512;
 
 pub struct Request<'a> {
     /// The kind of the entity that the action applies to.
-    #[doc(hidden)]
     pub kind: Kind,
     /// A copy from the first change on. It is discarded if the action fails.
-    #[doc(hidden)]
     pub records: Cow<'a, Records>,
-    #[doc(hidden)]
     pub params: &'a Params,
-    #[doc(hidden)]
     pub now: u64,
-    #[doc(hidden)]
     pub keys: &'a Keys,
-    #[doc(hidden)]
     pub issuers: Option<&'a dyn Issuers>,
 }
 

@@ -15,43 +15,34 @@ use crate::request::iso_date;
 #[serde(default)]
 pub struct Request<'a> {
     #[serde(borrow)]
-    #[doc(hidden)]
-    pub time: Cow<'a, str>,
+    pub(super) time: Cow<'a, str>,
     #[serde(borrow)]
-    #[doc(hidden)]
-    pub node: Cow<'a, str>,
+    pub(super) node: Cow<'a, str>,
     #[serde(borrow)]
     pub(super) request_id: Cow<'a, str>,
     #[serde(borrow)]
     pub(super) api: Cow<'a, str>,
     #[serde(borrow)]
     pub(super) operation: Cow<'a, str>,
-    #[doc(hidden)]
-    pub address: Option<IpAddr>,
+    pub(super) address: Option<IpAddr>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
-    #[doc(hidden)]
-    pub user: Cow<'a, str>,
+    pub(super) user: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
     pub(super) limited_key: Cow<'a, str>,
     /// Only of a request that has failed.
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
     pub(super) access_key: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
-    #[doc(hidden)]
-    pub account: Cow<'a, str>,
+    pub(super) account: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
-    #[doc(hidden)]
-    pub bucket: Cow<'a, str>,
+    pub(super) bucket: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
-    #[doc(hidden)]
-    pub key: Cow<'a, str>,
+    pub(super) key: Cow<'a, str>,
     pub(super) status: u16,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
-    #[doc(hidden)]
-    pub error: Cow<'a, str>,
+    pub(super) error: Cow<'a, str>,
     #[serde(borrow, skip_serializing_if = "str::is_empty")]
-    #[doc(hidden)]
-    pub reason: Cow<'a, str>,
+    pub(super) reason: Cow<'a, str>,
     pub(super) received_bytes: u64,
     pub(super) sent_bytes: u64,
     pub(super) total_us: u64,
@@ -88,8 +79,7 @@ fn is_zero(count: &u32) -> bool {
 }
 
 impl<'a> Request<'a> {
-    #[doc(hidden)]
-    pub fn of(draft: &'a Draft, node: &'a str) -> Request<'a> {
+    pub(super) fn of(draft: &'a Draft, node: &'a str) -> Request<'a> {
         let disks = draft.calls.iter().map(|calls| DiskCalls {
             name: calls.name.as_deref().map(Cow::Borrowed),
             kind: calls.kind.into(),

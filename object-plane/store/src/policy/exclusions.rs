@@ -6,13 +6,11 @@ use super::{Action, Fact, Policy, Request, Statement};
 
 impl Request<'_> {
     /// Takes the key as a prefix, and looks at the caller's own policies too. In doubt the result is true.
-    #[doc(hidden)]
     pub fn may_exclude_objects(&self, of_bucket: Option<&Policy>) -> bool {
         self.any_statement(of_bucket, |statement| statement.may_exclude_objects(self))
     }
 
     /// Like [`Request::may_exclude_objects`], but only a Deny counts.
-    #[doc(hidden)]
     pub fn may_deny_objects(&self, of_bucket: Option<&Policy>) -> bool {
         self.any_statement(of_bucket, |statement| !statement.allows && statement.may_exclude_objects(self))
     }

@@ -41,22 +41,15 @@ use resource::Resources;
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
     /// `None` for an anonymous request.
-    #[doc(hidden)]
     pub principal: Option<&'a Principal>,
-    #[doc(hidden)]
     pub caller: Caller<'a>,
-    #[doc(hidden)]
     pub action: Action,
     /// The storage account that holds the bucket, such as `AUTH_test`.
-    #[doc(hidden)]
     pub account: &'a str,
     /// The unqualified bucket name. Empty for `ListAllMyBuckets`. For an STS action, the role's ARN.
-    #[doc(hidden)]
     pub bucket: &'a str,
     /// The object key. `None` for an action on the bucket.
-    #[doc(hidden)]
     pub key: Option<&'a str>,
-    #[doc(hidden)]
     pub context: &'a dyn Context,
 }
 

@@ -71,24 +71,22 @@ pub use commit::written_at;
 pub use encryption::{EncryptionSettings, KeyError, KeyVersion};
 pub use error::StoreError;
 pub use events::{
-    Announced, ChangeError, Changed, DestinationKind, Effect, EventAction, EventOrigin, EventRule, EventRules,
+    Announced, ChangeError, Changed, DEFAULT_BACKLOG, DeliveryError, DestinationKind, Effect, EventAction,
+    EventOrigin, EventRule, EventRules, EventSender, Webhook,
 };
-pub use events::{DEFAULT_BACKLOG, DeliveryError, EventSender, Webhook};
-pub use garbage::COMPLETING;
-pub use garbage::{CleanupHold, CleanupHost, Collector, GarbageCursor, Orphans, PeerState};
+pub use garbage::{COMPLETING, CleanupHold, CleanupHost, Collector, GarbageCursor, Orphans, PeerState};
 pub use integrity::{Finding, Inspection};
 pub use internal::AUDIT_ACCOUNT;
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use lifecycle::LifecycleSettings;
 pub use listing::go_on_after;
-pub use moves::{Amount, MovePlan, MoveReport};
-pub use moves::{DataLocation, Outcome as MoveOutcome, Stored, Target, Throttle, data_policy};
-pub use names::{AdoptError, BucketNames, NameCollision};
-pub use names::{is_user_account, valid_bucket_name};
-pub use object_lock::has_object_lock;
+pub use moves::{
+    Amount, DataLocation, MovePlan, MoveReport, Outcome as MoveOutcome, Stored, Target, Throttle, data_policy,
+};
+pub use names::{AdoptError, BucketNames, NameCollision, is_user_account, valid_bucket_name};
 pub use object_lock::{
     Bypass, DefaultRetention, LockChange, LockConfiguration, LockMode, ObjectLock, Period, Retention,
-    refuse_marker_type, refuse_suspension,
+    has_object_lock, refuse_marker_type, refuse_suspension,
 };
 pub use open::{OpenObject, Payload};
 pub use reaper::ReaperSettings;
@@ -97,14 +95,12 @@ pub use settings::BucketSetting;
 pub use shards::Whose;
 pub use upgrade::Peer;
 pub use upload::{Staged, Upload};
-pub use versions::KeyState;
 pub(crate) use versions::Removal;
 pub use versions::{
-    DELETE_MARKER, Deletion, ENABLED, LOCATION, LOCATION_MODE, Location, Mode, VersionEntry, VersionMarker,
-    VersionPage, VersionQuery, VersionRow, Versioning, Written, is_delete_marker, is_null, is_null_row,
-};
-pub use versions::{
-    Edited, HID_NOTHING, LISTED_MODIFIED, MAX_RETAINED, MODIFIED, Noncurrent, WhichVersion, restored_at,
+    DELETE_MARKER, Deletion, ENABLED, Edited, HID_NOTHING, KeyState, LISTED_MODIFIED, LOCATION,
+    LOCATION_MODE, Location, MAX_RETAINED, MODIFIED, Mode, Noncurrent, VersionEntry, VersionMarker,
+    VersionPage, VersionQuery, VersionRow, Versioning, WhichVersion, Written, is_delete_marker, is_null,
+    is_null_row, restored_at,
 };
 pub use workers::Waits;
 pub use write_path::{Actor, Api, Internal, Prepared, Remove, Write, WriteError};

@@ -25,18 +25,15 @@ pub struct OpenObject {
     store: Arc<Store>,
     policy: PolicyIndex,
     path: ObjectPath,
-    #[doc(hidden)]
-    pub record: ObjectRecord,
+    pub(super) record: ObjectRecord,
     inline: Option<Bytes>,
     reading: Option<Arc<Reading>>,
     /// Set once an encrypted object is unlocked. From then on `inline` holds plaintext.
     key: Option<Arc<DataKey>>,
     /// Which version it is, if it has an id.
-    #[doc(hidden)]
-    pub version: Option<VersionId>,
+    pub(super) version: Option<VersionId>,
     /// The expiry of the current version if it was opened by its id. Its record then has none.
-    #[doc(hidden)]
-    pub link_expiry: Option<u64>,
+    pub(super) link_expiry: Option<u64>,
 }
 
 impl Store {
@@ -199,6 +196,12 @@ impl OpenObject {
     /// The version that it is, if it has an id.
     pub fn version(&self) -> Option<VersionId> {
         self.version
+    }
+
+    /// The expiry of the current version, if it was opened by its id.
+    #[doc(hidden)]
+    pub fn link_expiry(&self) -> Option<u64> {
+        self.link_expiry
     }
 
     /// Everything about the object but its bytes.

@@ -90,16 +90,13 @@ impl DataIds {
 
 /// A complete upload.
 pub struct Staged {
-    #[doc(hidden)]
-    pub path: ObjectPath,
+    pub(super) path: ObjectPath,
     /// The policy of the record.
-    #[doc(hidden)]
-    pub policy: PolicyIndex,
+    pub(super) policy: PolicyIndex,
     location: DataLocation,
     pub(super) blocks: Blocks,
     pub(super) inline: Vec<Bytes>,
-    #[doc(hidden)]
-    pub layout: Layout,
+    pub(super) layout: Layout,
     size: u64,
     md5: [u8; 16],
     /// The headers that decrypt it. Empty if it is not encrypted.
@@ -495,8 +492,7 @@ impl Staged {
     }
 
     /// The record that stores this upload as `object`.
-    #[doc(hidden)]
-    pub fn record(&self, mut object: NewObject) -> ObjectRecord {
+    pub(super) fn record(&self, mut object: NewObject) -> ObjectRecord {
         object.replace_encryption(self.encryption.clone());
         self.location.write(&mut object.listing);
         let etag = object.etag.take().unwrap_or_else(|| hex::encode(self.md5));

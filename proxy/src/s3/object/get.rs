@@ -74,7 +74,8 @@ impl S3Front {
         if let Some(headers) = builder.headers_mut() {
             headers.reserve(USUAL_HEADERS);
         }
-        let builder = expiry_header(versions::with_version(builder, version.as_deref()), object.link_expiry);
+        let builder =
+            expiry_header(versions::with_version(builder, version.as_deref()), object.link_expiry());
         let mut builder =
             record_headers(builder, record, etag, &self.class_of_object(call.record.as_deref(), &object));
         let known_as = [etag, etag.trim_end_matches(LARGE_ETAG_SUFFIX)];
