@@ -296,7 +296,7 @@ def test_an_only_replica_serves_once_it_is_accepted(new_node):
 
 
 def test_an_intact_disk_backfills_the_other_one_after_a_crash(new_node):
-    node = standalone(new_node, "--devices", 2)
+    node = standalone(new_node, "--devices", 2, "--replicas", 2)
     write(node, "old")
     restore = snapshot(node, node.folder / "d1")
     write(node, "new")
