@@ -22,6 +22,12 @@ def variant(value):
     return (value, None) if isinstance(value, str) else next(iter(value.items()))
 
 
+def resolved_id(argument):
+    """The ID of the named type that is a generic argument, if it is one."""
+    kind = argument.get("type") if isinstance(argument, dict) else None
+    return kind.get("resolved_path", {}).get("id") if isinstance(kind, dict) else None
+
+
 def brackets(parts):
     return f"<{', '.join(parts)}>" if parts else ""
 
@@ -135,6 +141,7 @@ class Crate(Syntax):
             elif (summary := self.paths.get(str(it["id"]))) and summary["path"][0] in self.internal:
                 home = self.internal[summary["path"][0]]
                 yield from home.export(f"{path}::{it['name']}", home.index[home.ids[summary["kind"], *summary["path"]]])
+                yield from ((f"{path}::{it['name']}", fact) for fact in self.conversions_from(it["id"]))
             elif it["id"] not in self.index:
                 name = "*" if it["is_glob"] else it["name"]
                 yield f"{path}::{name}", f"use {self.name(it['id'], it['source'])}"
@@ -142,6 +149,14 @@ class Crate(Syntax):
                 yield from self.members(path, self.index[it["id"]])
             else:
                 yield from self.export(f"{path}::{it['name']}", self.index[it["id"]])
+
+    def conversions_from(self, type_id):
+        """This crate's implementations of a trait whose argument is a type of another crate."""
+        for item_id, item in self.index.items():
+            trait = item["inner"].get("impl", {}).get("trait") or {}
+            arguments = (trait.get("args") or {}).get("angle_bracketed", {}).get("args", [])
+            if any(type_id == resolved_id(argument) for argument in arguments):
+                yield from self.implementations([item_id])
 
     def export(self, path, item):
         yield from ((path, fact) for fact in self.describe(item))

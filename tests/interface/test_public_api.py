@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 
 import pytest
@@ -50,8 +51,17 @@ def test_only_breaking_changes_are_noticed(change, tmp_path):
     assert bool(read_list(tmp_path / "list") - after) == (change in BREAKING)
 
 
+def by_public_name(facts):
+    """A constant can be re-exported under another name, and callers see only that one."""
+    return {
+        (path, re.sub(r"^const \w+:", "const:", fact) if path.rpartition("::")[2].isupper() else fact)
+        for path, fact in facts
+    }
+
+
 def test_released_items():
     released = set().union(*map(read_list, LISTS.glob("*.txt")))
     assert released, f"{LISTS} has no lists"
-    lost = [f"{path}: {fact}" for path, fact in sorted(released.difference(*workspace_facts().values()))]
+    current = set().union(*workspace_facts().values())
+    lost = [f"{path}: {fact}" for path, fact in sorted(by_public_name(released) - by_public_name(current))]
     assert not lost, "\n".join(["released, but no longer true:", *lost])

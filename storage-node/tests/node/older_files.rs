@@ -262,6 +262,8 @@ async fn a_whole_replay_of_an_older_segment_reports_lost_records() {
     let older = fs::read(&segment).unwrap();
     spread.put(&rig, "late", &[0]).await;
     rig.stop();
+    // The procedure for `records-lost` follows the start that reports it, and that start lists the segment's length.
+    start(folder.path()).stop();
 
     fs::write(&segment, older).unwrap();
     fs::remove_file(folder.path().join("d1/checkpoint.json")).unwrap();
