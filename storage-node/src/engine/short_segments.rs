@@ -8,6 +8,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use crate::engine::compact::visit_locations;
+use crate::engine::recover::Checkpoint;
 use crate::engine::scan;
 use crate::engine::volume::{FIRST_NEEDLE, Volume};
 use crate::engine::writer::Shared;
@@ -40,6 +41,8 @@ fn suspect_end(shared: &Shared, number: u32, listed_length: Option<u64>) -> Opti
     match listed_length {
         Some(length) if length == volume.sealed_len() => None,
         Some(_) => end_of_records(&volume).ok(),
+        // Without a checkpoint, only the index knows how long the segment was.
+        None if *shared.checkpoint.lock() == Checkpoint::START => end_of_records(&volume).ok(),
         // The replay has set the length to that of the checkpoint at least.
         None => end_of_records(&volume).ok().filter(|end| *end < volume.sealed_len()),
     }

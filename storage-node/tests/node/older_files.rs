@@ -255,17 +255,29 @@ async fn a_wrong_list_of_sources_hides_no_listing_entry_after_a_crash() {
 
 #[tokio::test]
 async fn a_whole_replay_of_an_older_segment_reports_lost_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let rig = start(folder.path());
-    let mut spread = Spread::create(&rig).await;
-    let segment = segments(&folder.path().join("d1")).remove(0);
-    let older = fs::read(&segment).unwrap();
-    spread.put(&rig, "late", &[0]).await;
-    rig.stop();
-    // The procedure for `records-lost` follows the start that reports it, and that start lists the segment's length.
-    start(folder.path()).stop();
+    // Only a start lists the length of the segment that was open.
+    for has_restarted in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let rig = start(folder.path());
+        let mut spread = Spread::create(&rig).await;
+        let segment = segments(&folder.path().join("d1")).remove(0);
+        let older = fs::read(&segment).unwrap();
+        spread.put(&rig, "late", &[0]).await;
+        rig.stop();
+        if has_restarted {
+            start(folder.path()).stop();
+        }
 
-    fs::write(&segment, older).unwrap();
-    fs::remove_file(folder.path().join("d1/checkpoint.json")).unwrap();
-    assert_eq!(start(folder.path()).node.lost_record_markers(), [folder.path().join("d1/lost-records")]);
+        fs::write(&segment, older).unwrap();
+        fs::remove_file(folder.path().join("d1/checkpoint.json")).unwrap();
+        if !has_restarted {
+            let rig = start(folder.path());
+            assert_eq!(rig.failed(), ["d1"]);
+            rig.stop();
+            // The refusal offers this, to give the missing writes up.
+            fs::remove_file(folder.path().join("d1/log-end.json")).unwrap();
+        }
+        let markers = start(folder.path()).node.lost_record_markers();
+        assert_eq!(markers, [folder.path().join("d1/lost-records")], "has_restarted: {has_restarted}");
+    }
 }
