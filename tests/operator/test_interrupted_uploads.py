@@ -4,6 +4,7 @@ import json
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from operator import sub
 
 import pytest
@@ -15,10 +16,23 @@ HOUR = 3600
 B = {"Bucket": "versions"}
 
 
-def allocated_bytes(*folders):
+def segments_in(*folders):
     segments = [segment for folder in folders for segment in folder.rglob("*.vol")]
     assert segments
-    return sum(segment.stat().st_blocks for segment in segments) * 512
+    return segments
+
+
+def bytes_of(segments):
+    """A segment that compaction has removed counts as empty."""
+    total = 0
+    for segment in segments:
+        with suppress(FileNotFoundError):
+            total += segment.stat().st_blocks * 512
+    return total
+
+
+def allocated_bytes(*folders):
+    return bytes_of(segments_in(*folders))
 
 
 def kill_during_uploads(node, paths, size):
@@ -109,10 +123,12 @@ def test_an_interrupted_upload_is_freed_after_three_days_and_all_versions_and_pa
     start_and_sweep(node)
     assert collect(node) == 0
     restart_at(3 * DAY - HOUR, node)
-    assert collect(node) == 0 and allocated_bytes(node.folder) >= 36 * MIB
+    # The next start begins new segments, and any background write preallocates 64 MiB in one of them.
+    with_upload = segments_in(node.folder)
+    assert collect(node) == 0 and bytes_of(with_upload) >= 36 * MIB
 
     restart_at(3 * DAY + HOUR, node)
-    wait_until("the space is free", lambda: collect(node) and allocated_bytes(node.folder) < 20 * MIB, interval=1)
+    wait_until("the space is free", lambda: collect(node) and bytes_of(with_upload) < 20 * MIB, interval=1)
 
     # S3 refuses a signature from another day.
     restart_at(0, node)
