@@ -99,7 +99,7 @@ def running(kodiak: pathlib.Path, edit: Callable[[str], str] = str) -> Iterator[
         def command(*arguments: str) -> None:
             subprocess.run([kodiak, *arguments, "--data", data], check=True, capture_output=True)
 
-        command("up", "-d", "--devices", "1")
+        command("up", "-d", "--devices", "1", "--listen", "127.0.0.1:0")
         command("down")
         config = data / "kodiak.toml"
         config.write_text(edit(config.read_text()))

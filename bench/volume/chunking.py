@@ -23,7 +23,7 @@ PAGE = 4 * KIB
 
 
 class Backups:
-    """Of one way to cut. What is stored is as `service/src/chunks/codec.rs` has it."""
+    """Of one way to cut. What is stored is as `control-plane/blocks/src/chunks/codec.rs` has it."""
 
     def __init__(self, cut):
         from blake3 import blake3

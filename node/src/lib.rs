@@ -87,7 +87,3 @@ pub mod text;
 mod traffic;
 pub mod transfers;
 pub mod witness;
-
-// Declared here so that the allocator's entry points are optimised. The binary's own crate is not.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

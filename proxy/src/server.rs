@@ -2,6 +2,7 @@
 
 mod browser;
 mod bucket_log;
+mod instrumented;
 mod logged;
 mod meters;
 mod paced;
@@ -13,25 +14,23 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::header::{AUTHORIZATION, CONNECTION, EXPECT};
-use http::{HeaderName, HeaderValue, Request, Response};
-use hyper::body::{Body, Incoming};
+use http::{HeaderValue, Request, Response};
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kodiak_listener::{Connection, Limits, Listener, Peer, WhenFull, access, audit};
+use kodiak_listener::{Connection, Limits, Listener, Peer, WhenFull};
 use kodiak_storage_api::fair::cpu::Scheduler;
 use kodiak_storage_api::fair::is_contended;
-use rand::Rng;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use crate::fairness;
-use crate::http::{Client, Front, RequestBody, RequestContext, ResponseBody, bearer_token, full, header};
-use crate::observe::Observer;
-use crate::observe::record::{Recording, Start};
-use crate::{logging, rate_limits, stages};
-use meters::Meters;
+use crate::http::{Client, Front, bearer_token, full, header};
+use crate::observe::record::Recording;
+use crate::stages;
+use instrumented::Instrumented;
 use paced::Paced;
 use socket::{LargeReads, Socket};
 
@@ -68,9 +67,6 @@ impl Default for ServerSettings {
 const MAX_HEADERS: usize = 200;
 /// Bytes of a request's head, and of one read of a body.
 const READ_BUFFER: usize = 512 * 1024;
-
-const TRANSACTION_ID: HeaderName = HeaderName::from_static("x-trans-id");
-const REQUEST_ID: HeaderName = HeaderName::from_static("x-openstack-request-id");
 
 /// The fronts behind one listener.
 pub struct Fronts {
@@ -113,9 +109,8 @@ impl Fronts {
 }
 
 struct Shared {
-    swift: Meters,
-    s3: Meters,
-    observer: Option<Arc<Observer>>,
+    swift: Instrumented,
+    s3: Instrumented,
     fronts: Fronts,
     settings: ServerSettings,
     large_reads: LargeReads,
@@ -145,11 +140,9 @@ pub async fn serve_on(
         send_timeout: Some(Duration::from_secs(settings.body_timeout)),
         drain: Duration::from_secs(settings.drain),
     };
-    let (swift, s3) = (Meters::new(fronts.swift.name()), Meters::new(fronts.s3.name()));
     let shared = Arc::new(Shared {
-        swift,
-        s3,
-        observer: fronts.s3.observer(),
+        swift: Instrumented::new(fronts.swift.clone(), fronts.s3.observer(), &settings),
+        s3: Instrumented::new(fronts.s3.clone(), fronts.s3.observer(), &settings),
         fronts,
         settings,
         large_reads: LargeReads::default(),
@@ -189,46 +182,33 @@ async fn connection(shared: Arc<Shared>, Connection { stream, peer, shutdown }: 
 impl Shared {
     async fn answer(&self, mut request: Request<Incoming>, peer: &Peer) -> Response<Paced> {
         let begun = Instant::now();
-        if request.method().is_safe() {
+        let is_read = request.method().is_safe();
+        if is_read {
             stages::begin(peer.address().port(), begun);
             stages::next().await;
         }
+
         let sender = peer.client(request.headers_mut());
         let client = match sender.and_then(|sender| browser::behind(sender, request.headers())) {
             Ok(client) => client,
             Err(error) => return error.response().map(|text| Paced::new(full(text), Recording::default())),
         };
         request.extensions_mut().insert(Client { address: client.address.ip(), secure: client.secure });
-        let context = RequestContext { id: transaction_id(), peer: client.address };
-        let id = context.id.clone();
-        let front = self.fronts.choose(&request);
-        let (method, uri, version) = (request.method().clone(), request.uri().clone(), request.version());
-        let origin = audit::Origin::new(&id, Some(client.address.ip()), request.headers());
-        let body_timeout = Duration::from_secs(self.settings.body_timeout);
+
         let (kept, waits) = (asks_to_be_kept(&request), request.headers().contains_key(EXPECT));
-        let traffic = if Arc::ptr_eq(front, &self.fronts.swift) { &self.swift } else { &self.s3 };
-        let entry = access::Entry::begin(front.name(), &id, Some(client.address), &request);
-        let received = match &entry {
-            Some(entry) => logged::received(entry, &traffic.received),
-            None => traffic.received.clone(),
-        };
-        let address = client.address.ip();
-        let start = Start { at: begun, id: &id, api: front.name(), method: method.as_str(), address };
-        let recording = self.observer.as_ref().map(|observer| observer.begin(start)).unwrap_or_default();
-        let request =
-            request.map(|body| RequestBody::recorded(body, body_timeout, received, recording.handle()));
-        let handler = front.handle(request, context);
-        let handler = match entry {
-            Some(entry) => Box::pin(logged::record(entry, handler)),
-            None => handler,
-        };
-        let handler = std::pin::pin!(recording.run(logging::collect(handler)));
-        let (mut response, records) =
-            audit::record(origin, handler, |(response, _)| response.status().as_u16()).await;
-        if !records.is_empty() {
-            bucket_log::respond(records, (&method, &uri, version), &mut response);
+        let is_swift = Arc::ptr_eq(self.fronts.choose(&request), &self.fronts.swift);
+        let front = if is_swift { &self.swift } else { &self.s3 };
+        let mut response = front.handle(request, client.address, begun).await;
+        self.set_connection_header(&mut response, kept, waits);
+
+        if is_read {
+            stages::next().await;
         }
-        add_id(&mut response, &id);
+        response
+    }
+
+    /// `kept` and `waits` say whether the request had `Connection: keep-alive` and `Expect`.
+    fn set_connection_header(&self, response: &mut Response<Paced>, kept: bool, waits: bool) {
         if kept {
             // HTTP/1.1 keeps the connection anyway; older clients believe it only if they are told.
             response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("keep-alive"));
@@ -241,58 +221,10 @@ impl Shared {
             // Closing the connection later, without notice, would race with the client's next request.
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        let length = response.body().size_hint().exact().unwrap_or_else(|| declared(&response));
-        traffic.sent.increment(length);
-        let took = begun.elapsed();
-        let status = response.status().as_u16();
-        recording.respond(status, if method == http::Method::HEAD { 0 } else { length });
-        traffic.record(&method, status, took);
-        if took.saturating_sub(rate_limits::delay_of(&response)).as_millis() as u64
-            >= self.settings.slow_request_ms
-        {
-            let path = uri.path();
-            tracing::warn!(%id, api = front.name(), %method, path, status, ?took, "slow request");
-        }
-        if method.is_safe() {
-            stages::next().await;
-        }
-        response.map(|body| Paced::new(body, recording))
-    }
-}
-
-fn add_id(response: &mut Response<ResponseBody>, id: &str) {
-    if let Ok(value) = HeaderValue::from_str(id) {
-        let headers = response.headers_mut();
-        headers.insert(TRANSACTION_ID, value.clone());
-        headers.insert(REQUEST_ID, value);
     }
 }
 
 fn asks_to_be_kept<B>(request: &Request<B>) -> bool {
     let asks = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"keep-alive");
     request.headers().get(CONNECTION).is_some_and(asks)
-}
-
-/// The length that an answer's head states for its body.
-fn declared(response: &Response<ResponseBody>) -> u64 {
-    header(response.headers(), "content-length").and_then(|length| length.parse().ok()).unwrap_or(0)
-}
-
-/// As Swift's: `tx`, 21 random hex digits, a dash, and the time in hex.
-fn transaction_id() -> String {
-    let random: u128 = rand::rng().random();
-    let seconds = std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs());
-    let mut id = String::with_capacity(34);
-    id.push_str("tx");
-    push_hex(&mut id, random, 21);
-    id.push('-');
-    push_hex(&mut id, seconds.into(), 10);
-    id
-}
-
-/// Appends the lowest `digits` hexadecimal digits.
-fn push_hex(out: &mut String, value: u128, digits: u32) {
-    out.extend(
-        (0..digits).rev().map(|digit| char::from(b"0123456789abcdef"[(value >> (4 * digit)) as usize & 15])),
-    );
 }

@@ -1,7 +1,5 @@
 //! Describes requests for the audit trail. Every route that is not a read gets an entry.
 
-mod names;
-
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody, to_bytes};
@@ -11,16 +9,17 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
 use http::Method;
 use kodiak_listener::audit::{self, Entry, LOGIN};
-use parking_lot::RwLock;
+use kodiak_sql::audit_names as names;
 use serde_json::Value;
 
 use crate::context::{Asker, Gate, Scope, Token};
 use crate::error::Error;
 use crate::policy::Target;
 use crate::routes::Route;
-use names::NAME_FIELDS;
-pub(crate) use names::{Notes, note_row};
-pub use names::{identify_related, name_created, name_related, name_resource, note_changed_project};
+use names::{NAME_FIELDS, Notes, account};
+pub use names::{
+    identify_related, name_created, name_related, name_resource, note_changed_project, set_account_alias,
+};
 
 /// The longest response that is searched for the ID of a new resource.
 const MAX_RESPONSE: usize = 256 << 10;
@@ -32,20 +31,6 @@ const LOGIN_PATHS: [&str; 4] = ["/auth", "/auth/tokens", "/token", "/ec2tokens"]
 const CHANGING_READS: [&str; 3] = ["/associate", "/disassociate", "/disassociate_all"];
 /// This POST only checks a signature, once for each request to an external object store.
 const SIGNATURE_CHECK: &str = "/v3/s3tokens";
-
-static ALIAS: RwLock<Option<(String, String)>> = RwLock::new(None);
-
-/// Names the one project whose storage account is not `AUTH_` and its ID, and that account.
-pub fn set_account_alias(alias: Option<(String, String)>) {
-    *ALIAS.write() = alias;
-}
-
-fn account(project: &str) -> String {
-    match &*ALIAS.read() {
-        Some((aliased, account)) if aliased == project => account.clone(),
-        _ => format!("AUTH_{project}"),
-    }
-}
 
 /// Records the user that a login names. Call it only for an existing user: any other name may be a password.
 pub fn login_attempt(id: &str, name: Option<&str>) {

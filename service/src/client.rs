@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 /// How long another service has for one answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-pub(crate) const USER_AGENT: &str = concat!("kodiak/", env!("CARGO_PKG_VERSION"));
+const USER_AGENT: &str = concat!("kodiak/", env!("CARGO_PKG_VERSION"));
 
 /// Hosts that a proxy would take for its own.
 const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
@@ -69,7 +69,7 @@ fn https_proxy(direct: &[IpAddr]) -> Option<Proxy> {
     Some(proxy.ok()?.no_proxy(NoProxy::from_string(&format!("{LOOPBACK}{direct},{excluded}"))))
 }
 
-pub(crate) fn first_variable(names: &[&str]) -> Option<String> {
+fn first_variable(names: &[&str]) -> Option<String> {
     names.iter().find_map(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
 }
 

@@ -1,48 +1,37 @@
-//! What every control-plane service is made of.
+//! The framework under the control plane's services. It has no routes, tables or rules of any one service.
 //!
-//! Knows no service: it has no word for users, servers or volumes. In the order in which a request meets it:
+//! In the order in which a request meets its modules:
 //!
-//! - [`serve`] accepts and bounds connections; [`frame`] gives each request its id, its time limit and its line in the
-//!   access log, and renders errors once, in the service's own shape. The id goes with all that comes of the [`request`].
-//! - [`routes`] is the table of a service: method, path, rule, handler. [`context`] says who asks, by a token that a
-//!   [`context::Verifier`] has checked, which is identity in this process or a [`keystone`] elsewhere; [`delegation`] by whose leave, [`policy`] whether they may.
-//! - [`body`] and [`page`] read what was sent: JSON with precise complaints, filters, sort keys, limit and marker.
-//!   [`unsupported`] refuses documented input that a service does not implement.
-//! - [`call`] and [`fields`] parse what the project-based APIs have in common. [`peer`] calls other services, and
-//!   [`heartbeat`] runs periodic work. A [`schedule`] says when backups are due.
-//! - [`db`] is SQLite or PostgreSQL behind queries that are written once.
-//! - [`audit`] describes logins and changes for the audit trail.
-//! - [`log`] is what the process logs, and changes while it runs.
-//! - [`vault`] seals what nobody may read in the database.
-//! - [`once`] gives a request that comes again its first answer; [`quota`] counts before something is made.
-//! - [`queue`] has done what takes longer than a request: jobs that are written with the rows they are about, and that are
-//!   finished or undone whatever dies.
-//! - [`objects`] is what a service needs of the object store, [`elsewhere`] are others that can take its place, and [`chunks`] the large bytes that it keeps there; [`nbd`] lets
-//!   others read and write them as block devices.
-//! - [`brake`] delays and checks the deletion of data that has no owner.
-//! - [`openapi`] says to programs what is served, and [`version`] are the discovery documents; [`microversion`] is what a client asks for of
-//!   an API that changes in small steps.
+//! - [`serve`] accepts and limits connections. [`frame`] gives each [`request`] its ID, its timeout and its line in the access
+//!   log, and renders errors in the service's own format.
+//! - [`routes`] is the table of a service: method, path, rule and handler. [`microversion`] negotiates the version of an API.
+//! - [`context`] identifies the caller by a token that a [`context::Verifier`] has checked. That is identity in this process,
+//!   or an external [`keystone`]. [`delegation`] has trusts and application credentials, and [`policy`] authorizes.
+//! - [`body`], [`page`], [`call`] and [`fields`] parse the request. [`unsupported`] refuses documented input that a service
+//!   does not implement.
+//! - [`once`] implements idempotency keys, and [`quota`] counts resources before they are created.
+//! - [`queue`] runs work that outlasts a request. A job is written with the rows that it concerns, and is finished or rolled
+//!   back after any crash.
+//! - [`peer`] calls other services with a [`client`]. [`heartbeat`] runs periodic work, and a [`schedule`] says when the
+//!   backups of volumes and servers are due.
+//! - [`audit`] describes logins and changes for the audit trail, and [`log`] controls the log of the process.
+//! - [`openapi`] and [`version`] are the discovery documents.
+//!
+//! It re-exports [`db`], [`error`], [`clock`], [`vault`] and [`brake`] from `kodiak-sql`, and the block store from
+//! `kodiak-blocks`: [`chunks`], [`nbd`], [`objects`] and [`elsewhere`].
 
 pub mod audit;
 pub mod body;
-pub mod brake;
 pub mod call;
-pub mod chunks;
 pub mod client;
-pub mod clock;
 pub mod context;
-pub mod db;
 pub mod delegation;
-pub mod elsewhere;
-pub mod error;
 pub mod fields;
 pub mod frame;
 pub mod heartbeat;
 pub mod keystone;
 pub mod log;
 pub mod microversion;
-pub mod nbd;
-pub mod objects;
 pub mod once;
 pub mod openapi;
 pub mod openid;
@@ -58,9 +47,10 @@ pub mod serve;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod unsupported;
-pub mod vault;
 pub mod version;
 
 pub use context::Context;
 pub use error::{Error, Result};
+pub use kodiak_blocks::{chunks, elsewhere, nbd, objects};
+pub use kodiak_sql::{brake, clock, db, error, ids, record, values, vault, words};
 pub use routes::Routes;

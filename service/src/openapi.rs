@@ -105,21 +105,9 @@ fn operation(route: &Route) -> Value {
     }
     if matches!(route.method.as_str(), "POST" | "PATCH" | "PUT") {
         operation["requestBody"] =
-            json!({ "content": { "application/json": { "schema": body(route.path) } } });
+            json!({ "content": { "application/json": { "schema": { "type": "object" } } } });
     }
     operation
-}
-
-/// A thing is sent under its name: `{"user": {…}}` to `/v3/users`.
-fn body(path: &str) -> Value {
-    let plural = path.rsplit('/').find(|part| !part.starts_with('{')).unwrap_or_default();
-    let name = match plural.strip_suffix("ies") {
-        Some(stem) => format!("{stem}y"),
-        None => plural.trim_end_matches('s').to_owned(),
-    };
-    let text = json!({ "type": "string" });
-    let thing = json!({ "type": "object", "properties": { "name": text, "description": text } });
-    json!({ "type": "object", "properties": { name: thing } })
 }
 
 #[cfg(test)]
@@ -137,7 +125,7 @@ mod tests {
         assert_eq!(path["get"]["parameters"][0]["name"], "id");
         assert!(path["get"]["security"].is_null() && path["get"]["requestBody"].is_null());
         let schema = &path["patch"]["requestBody"]["content"]["application/json"]["schema"];
-        assert!(schema["properties"]["policy"].is_object(), "{schema}");
+        assert_eq!(schema, &json!({ "type": "object" }));
         assert!(path["patch"]["security"].is_array());
     }
 }

@@ -1,7 +1,8 @@
 //! The contract between the proxy and the storage nodes.
 //!
-//! It also has what both sides share: the transport between nodes ([`remote`]), memory budgets ([`budget`]), fair
-//! queues ([`fair`]) and the state of background [`jobs`].
+//! It also has what is built on the contract's types and released under this crate's name: the HTTP transport between
+//! nodes ([`remote`]), the memory of blocks ([`Buffers`], [`pool`]) and the state of background [`jobs`]. It re-exports
+//! [`budget`] and [`fair`] from `kodiak-resources`.
 //!
 //! Knows neither the client APIs nor RocksDB. In the order a request meets them: an [`ObjectPath`] names an
 //! object, an [`ObjectKey`] places it, an [`ObjectWrite`] carries a [`Version`] of it to a device
@@ -9,14 +10,12 @@
 //! [`Directory`] as an account is (an account's rows are containers).
 
 mod block_policy;
-pub mod budget;
 mod buffers;
 pub mod checked_json;
 mod dial;
 mod directory;
 mod erasure;
 mod error;
-pub mod fair;
 mod fragment;
 pub mod jobs;
 mod key;
@@ -77,6 +76,7 @@ pub use tolerance::Tolerance;
 pub use version::{VersionId, VersionIdError};
 pub use votes::{Accepted, Promise, Refusal, Stamp, Vote, Votes};
 
+pub use kodiak_resources::{budget, fair};
 pub use kodiak_ring::{KeyHash, Partition, Partitions, Place, PlacementKey, PolicyIndex};
 
 /// Objects up to this many bytes lie in one needle with their record; larger ones in blocks.

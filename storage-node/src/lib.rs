@@ -1,6 +1,6 @@
 //! The storage node: account, container and object servers on RocksDB and volumes.
 //!
-//! Knows neither HTTP nor users. In the order a write meets them: [`Node`] finds the device, `device`
+//! Knows neither S3, Swift nor users. In the order a write meets them: [`Node`] finds the device, `device`
 //! queues for its `writer`, which gathers a `group` of `needle`s into one write and one sync of a
 //! `volume`, and then applies them to the `index` and the `directories`. `recover` brings back from the
 //! volumes what the indexes lack; `compact` gives back room, `sweep` that of interrupted uploads.

@@ -5,11 +5,11 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+from framework import wait_until
 
 # PostgreSQL refuses to run as root.
 USER = {"user": "postgres", "group": "postgres", "extra_groups": []} if os.geteuid() == 0 else {}
@@ -49,10 +49,7 @@ DIGEST = "SELECT count(*), md5(string_agg(body, '' ORDER BY id)) FROM notes"
 
 
 def until(condition):
-    deadline = time.monotonic() + 300
-    while not condition():
-        assert time.monotonic() < deadline, "recovery did not finish"
-        time.sleep(0.1)
+    wait_until("the recovery has finished", condition, 300, interval=0.1)
 
 
 @pytest.fixture

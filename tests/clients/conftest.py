@@ -10,9 +10,9 @@ import re
 import shutil
 import subprocess
 import sys
-import time
 
 import pytest
+from framework import wait_until
 
 KODIAK = os.environ["KODIAK"]
 BIN = pathlib.Path(sys.executable).parent
@@ -23,10 +23,7 @@ PATIENCE = 180
 
 def until(happened, complaint="it has not happened"):
     """Waits for something."""
-    deadline = time.monotonic() + PATIENCE
-    while not happened():
-        assert time.monotonic() < deadline, complaint
-        time.sleep(0.05)
+    wait_until(f"this is no longer true: {complaint}", happened, PATIENCE)
 
 
 def kodiak(*arguments, **options):

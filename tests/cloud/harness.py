@@ -6,10 +6,10 @@ import json
 import os
 import signal
 import subprocess
-import time
 from pathlib import Path
 
 import openstack
+from framework import wait_until
 
 KODIAK = os.environ["KODIAK"]
 # Emulated guests boot slowly on a busy machine.
@@ -18,11 +18,7 @@ TIMEOUT = 300
 
 def until(condition, what, timeout=TIMEOUT):
     """Polls until the condition returns something true, and returns that."""
-    deadline = time.monotonic() + timeout
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.2)
-    return result
+    return wait_until(what, condition, timeout, interval=0.2)
 
 
 def is_running(pid):

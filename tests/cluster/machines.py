@@ -9,7 +9,8 @@ import shutil
 import signal
 import subprocess
 import threading
-import time
+
+from framework import wait_until
 
 KODIAK = os.environ["KODIAK"]
 NETWORK = "10.91.0"
@@ -29,15 +30,7 @@ def sh(*command, check=True):
 
 def wait_for(what, condition, patience=PATIENCE):
     """Waits until a condition is met, which may fail meanwhile; its value."""
-    deadline, last = time.monotonic() + patience, None
-    while time.monotonic() < deadline:
-        try:
-            if value := condition():
-                return value
-        except Exception as error:  # whatever it is, it may pass
-            last = error
-        time.sleep(0.05)
-    raise AssertionError(f"{what}: not within {patience} s ({last})")
+    return wait_until(what, condition, patience, retry_on=Exception)
 
 
 class Machine:

@@ -4,11 +4,11 @@ import json
 import os
 import re
 import subprocess
-import time
 import uuid
 
 import boto3
 import requests
+from framework import wait_until
 
 KODIAK = os.environ["KODIAK"]
 TIMEOUT = 120
@@ -21,11 +21,7 @@ SUFFIXES = {"image": "/v2", "network": "/v2.0"}
 
 def until(condition, what):
     """Polls until the condition returns something true, and returns that."""
-    deadline = time.monotonic() + TIMEOUT
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting for {what}"
-        time.sleep(0.1)
-    return result
+    return wait_until(what, condition, TIMEOUT, interval=0.1)
 
 
 class Cloud:

@@ -15,6 +15,17 @@ LISTS = Path(__file__).parent / "rust"
 JSON_OUTPUT = ["-Zunstable-options", "--output-format=json"]
 #: Traits that the compiler implements and that callers do not rely on.
 IGNORED_TRAITS = {"Freeze", "RefUnwindSafe", "StructuralPartialEq", "UnsafeUnpin", "UnwindSafe"}
+#: The crates without a stable interface, and the crate under whose name each one's items are released.
+FACADES = {
+    "kodiak_aws": "kodiak_proxy",
+    "kodiak_blocks": "kodiak_service",
+    "kodiak_iam": "kodiak_proxy",
+    "kodiak_resources": "kodiak_storage_api",
+    "kodiak_sql": "kodiak_service",
+    "kodiak_store": "kodiak_proxy",
+    "kodiak_transfer": "kodiak_proxy",
+    "kodiak_tunnel": "kodiak_compute",
+}
 
 
 def variant(value):
@@ -35,16 +46,15 @@ def brackets(parts):
 class Syntax:
     """Writes rustdoc's types as Rust, without parameter names or module paths, which may change freely."""
 
-    def __init__(self, document, relatives=()):
-        """The items of the crates `relatives` are named as this crate's own."""
+    def __init__(self, document):
         self.paths = document["paths"]
         self.crate = self.paths[str(document["root"])]["path"][0]
-        self.relatives = relatives
 
     def name(self, item_id, written):
         path = self.paths[str(item_id)]["path"] if str(item_id) in self.paths else [self.crate, *written.split("::")]
-        is_plain = path[0] in ("alloc", "core", "std", self.crate, *self.relatives)
-        return path[-1] if is_plain else f"{path[0]}::{path[-1]}"
+        crate = FACADES.get(path[0], path[0])
+        is_plain = crate in ("alloc", "core", "std", FACADES.get(self.crate, self.crate))
+        return path[-1] if is_plain else f"{crate}::{path[-1]}"
 
     def path(self, path):
         return self.name(path["id"], path["path"]) + self.arguments(path["args"])
@@ -127,7 +137,7 @@ class Crate(Syntax):
 
     def __init__(self, document, internal=None):
         self.internal = internal or {}
-        super().__init__(document, relatives=tuple(self.internal))
+        super().__init__(document)
         self.ids = {(it["kind"], *it["path"]): int(key) for key, it in self.paths.items() if it["crate_id"] == 0}
         self.index = {int(item_id): item for item_id, item in document["index"].items()}
         self.facts = set(self.members(self.crate, self.index[document["root"]]))
@@ -138,7 +148,7 @@ class Crate(Syntax):
             kind, it = variant(item["inner"])
             if kind != "use":
                 yield from self.export(f"{path}::{item['name']}", item)
-            elif (summary := self.paths.get(str(it["id"]))) and summary["path"][0] in self.internal:
+            elif (summary := self.paths.get(str(it["id"]))) and FACADES.get(summary["path"][0]) == self.crate:
                 home = self.internal[summary["path"][0]]
                 yield from home.export(f"{path}::{it['name']}", home.index[home.ids[summary["kind"], *summary["path"]]])
                 yield from ((f"{path}::{it['name']}", fact) for fact in self.conversions_from(it["id"]))
@@ -266,7 +276,7 @@ def workspace_facts():
         return {name: json.loads((target / f"doc/{name}.json").read_bytes()) for name in names}
 
     hidden = [package for package in metadata["packages"] if package["publish"] == []]
-    internal = libraries(package for package in hidden if "/object-plane/" in package["manifest_path"])
+    internal = libraries(package for package in hidden if package["name"].replace("-", "_") in FACADES)
     internal = {name: Crate(document) for name, document in internal.items()}
     published = libraries(package for package in metadata["packages"] if package not in hidden)
     return {name: Crate(document, internal).facts for name, document in published.items()}

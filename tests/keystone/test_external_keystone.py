@@ -2,13 +2,13 @@
 
 import dataclasses
 import json
-import time
 
 import boto3
 import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 from conftest import PASSWORD, Node, call, good
+from framework import wait_until
 
 DISK = bytes(range(256)) * 4096
 
@@ -48,10 +48,7 @@ def s3_status(node, key):
 
 
 def until(condition):
-    deadline = time.monotonic() + 180
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.1)
+    wait_until("the condition holds", condition, 180, interval=0.1)
 
 
 def upload_image(node, token):

@@ -68,7 +68,7 @@ def test_every_guide_is_short():
 
 def test_the_reference_has_exactly_the_metrics_of_the_source():
     recorded = set()
-    for file in [*ROOT.glob("*/src/**/*.rs"), *ROOT.glob("object-plane/*/src/**/*.rs")]:
+    for file in [*ROOT.glob("*/src/**/*.rs"), *ROOT.glob("*-plane/*/src/**/*.rs")]:
         for kind, name in re.findall(r'\b(counter|gauge|histogram)!\(\s*(?:"(\w+)")?', file.read_text()):
             assert name, f"{file}: name each metric with a string literal, so that this test finds it"
             recorded.add((name, kind))

@@ -8,7 +8,6 @@ use http::header::{CONNECTION, UPGRADE};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use kodiak_service::{Error, Result};
 use rustix::net::sockopt;
 use rustls::ClientConfig;
@@ -82,7 +81,7 @@ pub async fn json_response<T: DeserializeOwned>(response: Response<Incoming>) ->
 
 async fn send(stream: Stream, request: Request<Body>) -> Result<Response<Incoming>> {
     let (mut sender, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|it| unavailable(&it))?;
+        http1::handshake(kodiak_tunnel::from_tls(stream.into())).await.map_err(|it| unavailable(&it))?;
     // It ends after the response, or when the caller stops waiting for that.
     tokio::spawn(connection.with_upgrades());
     sender.send_request(request).await.map_err(|error| unavailable(&error))
@@ -108,5 +107,5 @@ pub async fn upgrade(stream: Stream, tunnel: &Tunnel) -> Result<ByteStream> {
         }
         hyper::upgrade::on(response).await.map_err(|error| unavailable(&error))
     };
-    Ok(Box::new(TokioIo::new(within(TUNNEL_TIMEOUT, upgrade).await?)))
+    Ok(kodiak_tunnel::from_upgraded(within(TUNNEL_TIMEOUT, upgrade).await?))
 }

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioTimer;
 use kodiak_service::queue::agents::http2_server;
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
@@ -198,7 +198,7 @@ async fn authenticate(shared: &Shared, subject: Result<Subject>, address: IpAddr
 /// Serves the connection's requests, and then the tunnel that it has become.
 async fn speak_http(stream: TlsStream<TcpStream>, visit: Arc<Visit>) {
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(tls::H2);
-    let (io, for_requests) = (TokioIo::new(stream), visit.clone());
+    let (io, for_requests) = (kodiak_tunnel::from_tls(stream.into()), visit.clone());
     let service = service_fn(move |request: http::Request<Incoming>| {
         let response = routes::respond(for_requests.clone(), request);
         async move { Ok::<_, Infallible>(response.await) }
@@ -215,6 +215,6 @@ async fn speak_http(stream: TlsStream<TcpStream>, visit: Arc<Visit>) {
     }
     let Some(tunnel) = visit.tunnel.lock().take() else { return };
     if let Ok(upgraded) = tunnel.upgrade.await {
-        splice(TokioIo::new(upgraded), tunnel.far_end).await;
+        splice(kodiak_tunnel::from_upgraded(upgraded), tunnel.far_end).await;
     }
 }

@@ -3,17 +3,12 @@
 //! The probe is a TLS handshake, which needs neither the database nor a disk. A slow volume therefore keeps its tunnel.
 
 use std::collections::HashMap;
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Fuse};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -36,11 +31,7 @@ impl Watchdog {
             tokio::spawn(self.clone().probe(address, tls));
             watch::Sender::new(())
         });
-        let [reading, writing] = [(); 2].map(|()| {
-            let mut gateway = gateway.subscribe();
-            async move { drop(gateway.changed().await) }.boxed().fuse()
-        });
-        Box::new(Watched { tunnel, reading, writing, has_failed: false })
+        kodiak_tunnel::fail_on(gateway, tunnel)
     }
 
     async fn probe(self, address: String, tls: Arc<ClientConfig>) {
@@ -77,59 +68,4 @@ async fn hangs(address: &str, tls: &Arc<ClientConfig>) -> bool {
         }
     }
     true
-}
-
-type Alarm = Fuse<BoxFuture<'static, ()>>;
-
-/// Each direction has an alarm, because two tasks may use them.
-struct Watched {
-    tunnel: ByteStream,
-    reading: Alarm,
-    writing: Alarm,
-    has_failed: bool,
-}
-
-impl Watched {
-    fn check<T>(
-        &mut self,
-        polled: Poll<io::Result<T>>,
-        is_read: bool,
-        context: &mut Context<'_>,
-    ) -> Poll<io::Result<T>> {
-        let alarm = if is_read { &mut self.reading } else { &mut self.writing };
-        self.has_failed |= polled.is_pending() && alarm.poll_unpin(context).is_ready();
-        if self.has_failed { Poll::Ready(Err(io::ErrorKind::TimedOut.into())) } else { polled }
-    }
-}
-
-impl AsyncRead for Watched {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.tunnel).poll_read(context, buffer);
-        self.check(polled, true, context)
-    }
-}
-
-impl AsyncWrite for Watched {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.tunnel).poll_write(context, bytes);
-        self.check(polled, false, context)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.tunnel).poll_flush(context);
-        self.check(polled, false, context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.tunnel).poll_shutdown(context);
-        self.check(polled, false, context)
-    }
 }

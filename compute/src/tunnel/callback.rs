@@ -3,10 +3,11 @@
 use std::collections::HashMap;
 
 use kodiak_service::{Error, Result};
+use kodiak_tunnel::BUFFER;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{BUFFER, ByteStream, Endpoint, Request};
+use super::{ByteStream, Endpoint, Request};
 use crate::Compute;
 
 /// The call-backs that this process waits for, by ticket.

@@ -43,5 +43,5 @@ pub async fn write_json(
 }
 
 pub async fn read_json<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    Ok(serde_json::from_slice(&read(stream, super::BUFFER).await?)?)
+    Ok(serde_json::from_slice(&read(stream, kodiak_tunnel::BUFFER).await?)?)
 }

@@ -9,16 +9,18 @@ use async_trait::async_trait;
 use futures_util::future::{BoxFuture, select};
 use kodiak_host::Host;
 use kodiak_service::{Error, Result};
+use kodiak_tunnel::read_only::{self, ReadOnlyExport};
+use kodiak_tunnel::writers::{Writer, Writers};
+use kodiak_tunnel::{relay_until, served_by};
 use tokio::net::UnixStream;
 
 use super::access::Access;
 use super::callback::Callbacks;
-use super::read_only::{self, ReadOnlyExport};
-use super::writers::{Writer, Writers};
-use super::{ByteStream, Endpoint, Tunnel, images, metadata, served_by, snapshots, splice};
+use super::{ByteStream, Endpoint, Tunnel, images, metadata, snapshots};
 use crate::Compute;
 use crate::metadata::Lookup;
 use crate::model::devices::VolumeConnection;
+use crate::model::guest::{ServerId, VolumeId};
 use crate::remote::Tunnels;
 
 /// How often an open volume or relay tunnel is authorized again. Each check reads one row.
@@ -76,7 +78,9 @@ impl GatewayState {
             }
         };
         match self.host.connect_southbound(host).await {
-            Ok(stream) if self.host.has_ovn_failover() => Ok(relay_until(Box::new(stream), lease_ends)),
+            Ok(stream) if self.host.has_ovn_failover() => {
+                Ok(relay_until(Box::new(stream), Box::pin(lease_ends)))
+            }
             Ok(stream) => Ok(Box::new(stream)),
             Err(error) => Err(Error::Unavailable(format!("Cannot reach OVN's southbound database: {error}"))),
         }
@@ -124,8 +128,7 @@ impl Compute {
         match tunnel {
             Tunnel::Images => Ok(images::serve(access, Arc::new(self.base_images.clone()))),
             Tunnel::Volume { server, volume, epoch, protects_writes } => {
-                let writer = Writer { host: host.to_owned(), server, volume };
-                self.open_volume(access, writer, epoch, protects_writes).await
+                self.open_volume(access, (server, volume), epoch, protects_writes).await
             }
             Tunnel::Metadata { network, address } => {
                 self.clients.networks().map_err(|_| lacks("network"))?;
@@ -153,17 +156,19 @@ impl Compute {
             let (access, other, endpoint) = (access.clone(), other.clone(), endpoint.clone());
             async move { access.relay(&other, &endpoint).await }
         });
-        Ok(relay_until(stream, refused))
+        Ok(relay_until(stream, Box::pin(refused)))
     }
 
     async fn open_volume(
         &self,
         access: Access,
-        writer: Writer,
+        (server, volume): (ServerId, VolumeId),
         epoch: i64,
         host_protects_writes: bool,
     ) -> Result<ByteStream> {
-        let (mut connection, attachment) = access.volume(&writer.server, &writer.volume, epoch).await?;
+        let writer =
+            Writer { host: access.host.clone(), server: server.to_string(), volume: volume.to_string() };
+        let (mut connection, attachment) = access.volume(&server, &volume, epoch).await?;
         let mut isolated: BoxFuture<'static, ()> = Box::pin(std::future::pending());
         if let Some(((find, isolation), attachment)) = self.tunnels.find_export.get().zip(attachment) {
             // Whatever has failed here, the host must go on to the other gateways.
@@ -173,12 +178,11 @@ impl Compute {
                 (connection.socket, isolated) = (socket, isolation());
             }
         }
-        let checked = writer.clone();
         let refused = until_refused(move || {
-            let (access, Writer { server, volume, .. }) = (access.clone(), checked.clone());
+            let (access, server, volume) = (access.clone(), server.clone(), volume.clone());
             async move { access.volume(&server, &volume, epoch).await.map(drop) }
         });
-        let refused = async { drop(select(Box::pin(refused), isolated).await) };
+        let refused = Box::pin(async { drop(select(Box::pin(refused), isolated).await) });
         if connection.read_only {
             // The export itself accepts writes from every client.
             let name = connection.export.clone();
@@ -213,13 +217,4 @@ async fn until_refused<F: Future<Output = Result<()>>>(check: impl Fn() -> F) {
             return tracing::info!(reason, "closed a tunnel");
         }
     }
-}
-
-fn relay_until(stream: ByteStream, refused: impl Future<Output = ()> + Send + 'static) -> ByteStream {
-    served_by(|near| async move {
-        tokio::select! {
-            () = splice(near, stream) => {}
-            () = refused => {}
-        }
-    })
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kodiak_service::Result;
 use kodiak_service::nbd::{Device, Exports};
+use kodiak_tunnel::read_only::{self, ReadOnlyExport};
 
 use super::access::Access;
-use super::read_only::{self, ReadOnlyExport};
 use super::{ByteStream, Dial, Tunnel};
 
 /// The base images, as a host reads them. Each open image has a tunnel of its own.
@@ -52,5 +52,5 @@ impl Exports for Authorized {
 
 /// The gateway's end. It authorizes the export that the host names in the NBD handshake.
 pub fn serve(access: Access, images: Arc<dyn Exports>) -> ByteStream {
-    read_only::serve_exports(Authorized { access, images })
+    read_only::serve_exports(Box::new(Authorized { access, images }))
 }

@@ -12,13 +12,14 @@ use http::header::CONTENT_TYPE;
 use http::{Method, Request, Uri};
 use kodiak_service::frame::Peer;
 use kodiak_service::{Error, Result};
+use kodiak_tunnel::served_by;
 use serde::{Deserialize, Serialize};
 use tokio::io::DuplexStream;
 use tokio::time::timeout;
 use tower::ServiceExt;
 
 use super::frames::{self, MAX_FRAME};
-use super::{ByteStream, Dial, Tunnel, served_by};
+use super::{ByteStream, Dial, Tunnel};
 use crate::hypervisor::MetadataRouter;
 use crate::metadata::{MAX_PASSWORD, Sender};
 

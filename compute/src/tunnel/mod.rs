@@ -6,52 +6,38 @@
 
 mod access;
 mod callback;
-mod durable;
 mod frames;
 mod gateway;
 mod images;
 mod local;
 mod metadata;
-mod read_only;
 mod requests;
 mod snapshots;
 mod sockets;
 mod volume_relay;
 mod volume_sockets;
-mod writers;
 
 use std::net::IpAddr;
 
 use async_trait::async_trait;
 use kodiak_service::Result;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 
 use crate::model::guest::{ImageId, NetworkId, ServerId, VolumeId};
 use crate::remote::Route;
 
 pub use gateway::{GatewayState, NetworkFeed};
 pub use images::RemoteImages;
-pub use local::LocalDial;
-pub use metadata::metadata_router;
 #[cfg(test)]
 #[cfg(feature = "libvirt")]
-pub use read_only::open_client;
+pub use kodiak_tunnel::read_only::open_client;
+pub use kodiak_tunnel::{ByteStream, Duplex, splice};
+pub use local::LocalDial;
+pub use metadata::metadata_router;
 pub use requests::{HostDiagnostics, Request, Response, respond};
 pub use snapshots::RemoteSnapshots;
 pub use sockets::{serve_network, serve_socket};
 pub use volume_sockets::VolumeSockets;
-
-/// The most bytes that one direction of a tunnel buffers at each hop.
-const BUFFER: usize = 64 << 10;
-
-/// Both directions of a connection.
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-
-/// An open tunnel. It may be TLS, so a writer must flush.
-pub type ByteStream = Box<dyn Duplex>;
 
 /// What a host asks a gateway for.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -125,21 +111,4 @@ impl Endpoint {
 pub trait Dial: Send + Sync + 'static {
     /// Fails with `Error::Unavailable` if a retry can help, and with status 403 if the host may not have the tunnel.
     async fn dial(&self, tunnel: Tunnel) -> Result<ByteStream>;
-}
-
-/// Copies both ways until both sides have closed or one has failed.
-pub async fn splice(mut one: impl Duplex, mut other: impl Duplex) {
-    if let Err(error) = tokio::io::copy_bidirectional_with_sizes(&mut one, &mut other, BUFFER, BUFFER).await {
-        tracing::debug!(%error, "a tunnel was cut");
-    }
-}
-
-/// A stream whose other end `serve` gets, in a task of its own. `serve` must return when the stream is dropped.
-fn served_by<F>(serve: impl FnOnce(DuplexStream) -> F) -> ByteStream
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let (near, far) = tokio::io::duplex(BUFFER);
-    tokio::spawn(serve(far));
-    Box::new(near)
 }

@@ -12,11 +12,12 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use kodiak_service::{Error, Result};
+use kodiak_tunnel::served_by;
 use tokio::io::{AsyncRead, DuplexStream};
 use tokio::sync::mpsc;
 
 use super::frames::{self, MAX_FRAME};
-use super::{ByteStream, Dial, Tunnel, served_by};
+use super::{ByteStream, Dial, Tunnel};
 use crate::hypervisor::SnapshotUpload;
 use crate::model::action::Failure;
 use crate::model::guest::ImageId;

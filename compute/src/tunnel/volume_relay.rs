@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use kodiak_host::Host;
 use kodiak_service::{Error, Result};
+use kodiak_tunnel::durable::{self, Journal};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::durable::{self, Journal};
 use super::sockets::{RETRY_PAUSE, file_error, open_tunnel, remove};
 use super::{Dial, Tunnel};
 
@@ -119,11 +119,7 @@ async fn relay(client: UnixStream, dial: Arc<dyn Dial>, tunnel: Tunnel, file: Op
         }
     };
     let Some(export) = open_tunnel(&*dial, &tunnel).await else { return };
-    let pid = client.peer_cred().ok().and_then(|peer| peer.pid()).map(i32::cast_unsigned);
-    match journal {
-        Some(journal) => durable::relay(client, pid, export, journal).await,
-        None => durable::write_through(client, export).await,
-    }
+    durable::serve(client, export, journal).await;
 }
 
 #[cfg(test)]

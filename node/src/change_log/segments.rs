@@ -55,7 +55,7 @@ impl Segment {
     }
 
     fn decode(bytes: &[u8], vault: &Vault, position: &Position) -> Result<Segment> {
-        let compressed = vault.unseal_bytes(&position.purpose(), bytes)?;
+        let compressed = vault.unseal_data(&position.purpose(), bytes)?;
         let plain = zstd::decode_all(&compressed[..]).map_err(Error::internal)?;
         postcard::from_bytes(&plain).map_err(Error::internal)
     }

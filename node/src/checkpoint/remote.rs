@@ -280,7 +280,7 @@ impl Series {
             Err(Error::NotFound { .. }) => return Ok(None),
             object => object.map_err(|error| self.remote.failed("read from", error))?,
         };
-        let decode = move || zstd::decode_all(&vault.unseal_bytes(&name, &object).ok()?[..]).ok();
+        let decode = move || zstd::decode_all(&vault.unseal_data(&name, &object).ok()?[..]).ok();
         Ok(spawn_blocking(decode).await?.map(Bytes::from))
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use kodiak_adapters::objects::Inside;
 use kodiak_proxy::store::Store;
 use kodiak_service::Error;
 use kodiak_service::chunks::{Chunks, Pins};
@@ -19,7 +20,6 @@ use super::remote::{Head, Remote, Series, VERSIONED};
 use crate::config::data::OPENRC;
 use crate::config::settings::{CheckpointSettings, Settings};
 use crate::control_plane::control::Control;
-use crate::control_plane::objects::Inside;
 use crate::output::with_causes;
 use crate::report::CheckpointState;
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use hyper::body::Bytes;
+use kodiak_adapters::objects::Inside;
 use kodiak_proxy::store::Store;
 use kodiak_service::Error;
 use kodiak_service::chunks::find_space;
@@ -29,7 +30,7 @@ use crate::config::data;
 use crate::config::data::OPENRC;
 use crate::config::settings::Settings;
 use crate::control_plane::binding::{NodeRecord, generation};
-use crate::control_plane::objects::Inside;
+use crate::control_plane::control::truncate_wal;
 use crate::control_plane::{identity, migration};
 use crate::output::complain;
 pub use schedule::{State, is_enabled};
@@ -194,7 +195,7 @@ impl Backups {
         let whole = self.read_head(time, u64::MAX).await?;
         let mut pieces = whole.chunks(PIECE + SEAL);
         let purpose = purpose(time, 0, pieces.len() as u64);
-        Ok(pieces.next().is_some_and(|first| self.vault.unseal_bytes(&purpose, first).is_ok()))
+        Ok(pieces.next().is_some_and(|first| self.vault.unseal_data(&purpose, first).is_ok()))
     }
 
     /// The newest copy that is not known to be of a database other than `space`.
@@ -261,7 +262,7 @@ impl Backups {
                     sealed => sealed?,
                 },
             };
-            let piece = self.vault.unseal_bytes(&purpose(time, number, pieces), &sealed);
+            let piece = self.vault.unseal_data(&purpose(time, number, pieces), &sealed);
             target.write_all(&piece.map_err(|_| refused())?).await?;
         }
         target.flush().await?;
@@ -320,8 +321,12 @@ async fn digest(file: &mut File) -> std::io::Result<String> {
     }
 }
 
-/// Puts a new file in the place of the database, which stays beside it as `….replaced`. On stable storage when this returns.
-async fn replace(file: &Path, new: &Path) -> Result<()> {
+/// Closes `database`, whose file is `new`, and moves it to `file`. The previous file stays beside it as `….replaced`.
+/// On stable storage when this returns.
+async fn replace(file: &Path, database: Database, new: &Path) -> Result<()> {
+    truncate_wal(&database).await.with_context(|| format!("cannot close {}", new.display()))?;
+    database.close().await;
+
     if try_exists(file).await? {
         keep_replaced(file).await?;
     }
@@ -405,8 +410,6 @@ pub async fn restore(
     stale::correct(&database, settings).await?;
     generation::adopt(&database).await?;
     let id = find_space(&database).await?;
-    // Nothing is left in its log.
-    database.close().await;
     // Before the file, so that a restore that is killed in between leaves the previous database usable.
     if let Some(id) = id {
         NodeRecord { id, adopt: true }.write(settings)?;
@@ -414,7 +417,7 @@ pub async fn restore(
     if let Some(openrc) = head.and_then(|head| head.openrc) {
         data::write_secret(&folder.join(OPENRC), openrc.as_bytes())?;
     }
-    replace(&settings.database.file, &restored.database.file).await?;
+    replace(&settings.database.file, database, &restored.database.file).await?;
     if !is_current {
         complain(format_args!(
             "Warning: the changes since {chosen} are not in this backup. If you have a newer database, put that in \

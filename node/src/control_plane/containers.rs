@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use hyper::body::Bytes;
+use kodiak_adapters::objects::failed;
 use kodiak_proxy::store::{NewObject, Store, StoreError};
 use kodiak_service::Result;
 use kodiak_service::objects::Containers;
 use kodiak_storage_api::{Directory, ObjectPath};
 
-use crate::control_plane::objects::failed;
 use crate::object_plane::users::account;
 
 /// Those in the store of this process.

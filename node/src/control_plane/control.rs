@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
+pub use kodiak_adapters::objects::CHUNKS;
+use kodiak_adapters::objects::Inside;
 use kodiak_proxy::store::Store;
 use kodiak_service::chunks::{BackupRequest, Chunks};
 use kodiak_service::db::{Database, rows};
@@ -18,11 +20,7 @@ use crate::config::data::OPENRC;
 use crate::config::settings::Settings;
 use crate::control_plane::backup::{self, State};
 use crate::control_plane::binding::history::History;
-use crate::control_plane::objects::Inside;
 use crate::control_plane::{binding, survival};
-
-/// The container of the chunks.
-pub const CHUNKS: &str = "chunks";
 
 /// Moves every commit from SQLite's write-ahead log into the database file, which can then be copied or moved alone.
 ///

@@ -2,6 +2,7 @@
 
 use kodiak_service::db::{DbError, is_transient};
 use serde::Serialize;
+use tokio::sync::watch;
 
 /// Whether the control plane of this process can serve requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -27,6 +28,11 @@ impl State {
         };
         let reason = format!("{error:#}");
         if error.chain().any(can_pass) { State::Unavailable(reason) } else { State::Failed(reason) }
+    }
+
+    /// Also returns when the process stops.
+    pub async fn until_unavailable(mut state: watch::Receiver<State>) {
+        let _ = state.wait_for(|state| matches!(state, State::Unavailable(_))).await;
     }
 
     /// One line for the operator, if the control plane should be running and is not.

@@ -54,7 +54,7 @@ pub(super) fn gather(settings: &Settings, placement: &Placement) -> (Vec<Move>, 
         }
         Err(error) => {
             let message = format!(
-                "The state of bucket moves is unknown ({error}). After an upgrade, restart the node."
+                "The state of bucket moves is unknown ({error}). If the node has not restarted since an upgrade, restart it."
             );
             (Vec::new(), vec![Code::STATE_UNKNOWN.finding(message)])
         }

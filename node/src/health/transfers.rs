@@ -60,7 +60,7 @@ impl Transfers {
             Err(_) if settings.proxy.remotes.is_empty() => {}
             Err(error) => {
                 let message = format!(
-                    "The state of imports and replication is unknown ({error}). After an upgrade, restart the node."
+                    "The state of imports and replication is unknown ({error}). If the node has not restarted since an upgrade, restart it."
                 );
                 all.findings.push(Code::STATE_UNKNOWN.finding(message));
                 all.error = Some(error.to_string());

@@ -3,7 +3,6 @@
 pub(crate) mod assignments;
 pub(crate) mod bucket_names;
 pub mod devices;
-mod fenced;
 pub mod issuers;
 pub(crate) mod jobs;
 pub mod last_copy;
@@ -22,5 +21,4 @@ pub(crate) mod users;
 pub mod verify;
 pub mod webhooks;
 
-/// No user's: clients reach no account that begins with a dot.
-pub const ACCOUNT: &str = ".kodiak";
+pub use kodiak_adapters::objects::ACCOUNT;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kodiak_adapters::fenced;
 use kodiak_proxy::store::Store;
 use kodiak_storage_api::Clock;
 use kodiak_storage_api::jobs::Jobs;
@@ -18,7 +19,7 @@ use crate::config::settings::Settings;
 use crate::mirror::Mirror;
 use crate::object_plane::member::{Enlisted, Machine};
 use crate::object_plane::readiness::Probe;
-use crate::object_plane::{fenced, standalone, standalone_rings, verify};
+use crate::object_plane::{standalone, standalone_rings, verify};
 use crate::placement::{key, key_bytes, placement};
 use crate::witness::Witness;
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kodiak_adapters::users::Users;
 use kodiak_auth::{ClusterSecret, FixedUsers, TokenLife};
 use kodiak_listener::Listener;
 use kodiak_proxy::rate_limits::RateLimits;
@@ -21,7 +22,7 @@ use self::dashboard::KeyDashboard;
 use crate::config::endpoints::{S3, Swift};
 use crate::config::public_name::published;
 use crate::config::settings::Settings;
-use crate::object_plane::users::{Users, admin_account};
+use crate::object_plane::users::admin_account;
 use crate::placement::key_bytes;
 use crate::running_node::RunningNode;
 
@@ -51,7 +52,7 @@ impl Proxy {
             }
         }
         let users = Arc::new(Users {
-            fixed: running.root_key.clone(),
+            fixed: running.root_key.authenticator.clone(),
             keystone,
             roles: proxy.roles.clone(),
             admin_account: admin_account(settings),

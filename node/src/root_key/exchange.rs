@@ -46,11 +46,11 @@ impl RootKey {
     }
 
     async fn become_informed(self: &Arc<Self>) {
-        if *self.is_informed.borrow() {
+        if *self.authenticator.is_informed.borrow() {
             return;
         }
         self.apply(RootKey::adopt_configured).await;
-        self.is_informed.send_replace(true);
+        self.authenticator.is_informed.send_replace(true);
         if let Some(finding) = self.finding() {
             tracing::warn!("this node uses the current root key pair, but {}", finding.message);
         }
@@ -143,7 +143,11 @@ pub async fn run(node: Exchange<'_>) -> Infallible {
 pub async fn command(node: Exchange<'_>, order: Order) -> Result<Summary> {
     let root_key = node.root_key;
     let mut unreached = synchronize(node, None).await;
-    ensure!(*root_key.is_informed.borrow(), "too few nodes respond. Start {}", unreached.join(", "));
+    ensure!(
+        *root_key.authenticator.is_informed.borrow(),
+        "too few nodes respond. Start {}",
+        unreached.join(", ")
+    );
     if order.use_configured || order.end_old.is_some() {
         root_key.obey(order).await?;
         unreached = synchronize(node, None).await;

@@ -4,7 +4,6 @@
 //! A starting node first merges the copies of its peers. It then appends its configured pair, if that has changed since
 //! its last start and is not in the history. An old configuration therefore never brings a pair back.
 
-mod authenticator;
 pub(crate) mod exchange;
 
 use std::io::ErrorKind;
@@ -13,8 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use kodiak_adapters::root_key::{Accepted, ConfiguredUsers, USER};
 use kodiak_auth::{ClusterSecret, FixedUser, FixedUsers, TokenLife};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -25,10 +25,8 @@ use crate::finding::{Code, Finding};
 use crate::local::Order;
 use crate::placement::key_bytes;
 use crate::query::root_key_history::{History, Pair};
-use authenticator::Accepted;
 
 pub(crate) const FILE: &str = "admin-keys.json";
-const USER: &str = "kodiak:admin";
 
 /// The content of [`FILE`].
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -36,6 +34,15 @@ struct State {
     /// The pair in the configuration at the last start.
     configured: Option<Pair>,
     history: History,
+}
+
+impl State {
+    /// Whether an access key is that of any pair here, or of the one that is `configured` now.
+    fn has_access_key(&self, configured: Option<&Pair>, access_key: &str) -> bool {
+        let old = self.history.replaced().into_iter().map(|(pair, _)| pair);
+        let mut pairs = old.chain(self.history.current()).chain(configured).chain(&self.configured);
+        pairs.any(|pair| pair.access_key.as_deref() == Some(access_key))
+    }
 }
 
 /// What `kodiak key root` prints.
@@ -57,7 +64,7 @@ pub struct OldPair {
     pub has_ended: bool,
 }
 
-/// Authenticates the users of the configuration, with the root key pairs that are valid now.
+/// Tells its authenticator which root key pairs are valid now.
 pub struct RootKey {
     users: Vec<FixedUser>,
     configured: Option<Pair>,
@@ -68,9 +75,7 @@ pub struct RootKey {
     state: watch::Sender<State>,
     /// What the file holds. Locked during a change.
     saved: Mutex<State>,
-    accepted: RwLock<Arc<Accepted>>,
-    /// False while a starting node may have missed a change.
-    is_informed: watch::Sender<bool>,
+    pub(crate) authenticator: Arc<ConfiguredUsers>,
 }
 
 fn is_root(user: &FixedUser) -> bool {
@@ -119,20 +124,40 @@ impl RootKey {
         let token_life = TokenLife(Duration::from_secs(settings.proxy.token_life));
         let placement_key = key_bytes(settings)?;
         let nobody = FixedUsers::new(&[], token_life, &ClusterSecret::new(placement_key));
+        let configured = configured_pair(settings)?;
+        let (sender, watched) = watch::channel(state.clone());
+        let pair = configured.clone();
+        let is_root_key = move |access_key: &str| watched.borrow().has_access_key(pair.as_ref(), access_key);
         let root_key = RootKey {
             users: settings.users.clone(),
-            configured: configured_pair(settings)?,
+            configured,
             overlap: settings.admin_key.overlap,
             token_life,
             placement_key,
             file: settings.state_file(FILE),
-            state: watch::Sender::new(state.clone()),
+            state: sender,
             saved: Mutex::new(state.clone()),
-            accepted: RwLock::new(Arc::new(Accepted { current: nobody, old: Vec::new() })),
-            is_informed: watch::Sender::new(false),
+            authenticator: Arc::new(ConfiguredUsers::new(nobody, is_root_key)),
         };
         root_key.accept(&state.history);
         Ok(Arc::new(root_key))
+    }
+
+    fn accept(&self, history: &History) {
+        let secret = ClusterSecret::new(self.placement_key);
+        let build = |users: &[FixedUser]| {
+            FixedUsers::new(users, self.token_life, &secret).with_clock(crate::clock::now)
+        };
+        let mut users = self.users.clone();
+        if let Some(pair) = history.current() {
+            users.retain(|user| !is_root(user));
+            users.extend(self.with_pair(pair));
+        }
+        let old = history
+            .replaced()
+            .into_iter()
+            .filter_map(|(pair, end)| Some((build(&[self.with_pair(pair)?]), end)));
+        self.authenticator.accept(Accepted { current: build(&users), old: old.collect() });
     }
 
     fn history(&self) -> History {
@@ -218,7 +243,7 @@ impl RootKey {
 
     /// Whether the node has yet to learn which pairs are valid.
     pub(crate) fn is_waiting(&self) -> bool {
-        self.has_history() && !*self.is_informed.borrow()
+        self.has_history() && !*self.authenticator.is_informed.borrow()
     }
 
     fn is_configured(&self) -> bool {
@@ -228,7 +253,7 @@ impl RootKey {
     pub(crate) fn finding(&self) -> Option<Finding> {
         let message = "its configuration has a root key pair that was replaced. Restart it with the current pair, or \
                        see `kodiak key root`";
-        (*self.is_informed.borrow() && !self.is_configured())
+        (*self.authenticator.is_informed.borrow() && !self.is_configured())
             .then(|| Code::SETTINGS_NOT_APPLIED.finding(message))
     }
 

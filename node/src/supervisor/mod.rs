@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kodiak_adapters::verifier::LateVerifier;
 use kodiak_service::context::Verifier;
 use kodiak_service::db::{Database, DatabaseSettings, DbError, row};
 use kodiak_service::values;
@@ -22,7 +23,6 @@ use crate::config::endpoints::Endpoints;
 use crate::control_plane::binding::{OlderCopy, WrongKey};
 use crate::control_plane::listeners::Listeners;
 use crate::control_plane::state::State;
-use crate::control_plane::verifier::LateVerifier;
 use crate::control_plane::{control, dashboard};
 use crate::health::CloudSource;
 use crate::proxy::Proxy;
@@ -66,7 +66,9 @@ struct Attempt {
 impl<'a> Supervisor<'a> {
     /// Starts nothing yet. `state` must hold [`State::Off`] if no role uses the database, else [`State::Starting`].
     pub fn new(environment: Environment<'a>, state: watch::Sender<State>, endpoints: Endpoints) -> Self {
-        let verifier = Arc::new(LateVerifier::new(state.subscribe()));
+        let watched = state.subscribe();
+        let verifier =
+            Arc::new(LateVerifier::new(move || Box::pin(State::until_unavailable(watched.clone()))));
         Supervisor {
             environment,
             state,

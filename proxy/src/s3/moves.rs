@@ -74,7 +74,7 @@ impl S3Front {
     async fn plan_move(&self, call: &Call, request: PlanRequest) -> Answer {
         let bucket = self.managed_bucket(call, request.account.as_deref(), &request.bucket).await?;
         let to = self.move_target(&bucket, &request.to)?;
-        respond(self.store.plan_move(&bucket, to, request.after.as_deref()).await?)
+        respond(self.store.moves().plan_move(&bucket, to, request.after.as_deref()).await?)
     }
 
     async fn start_move(&self, call: &Call, request: StartRequest) -> Answer {
@@ -114,7 +114,7 @@ impl S3Front {
 
         // The rule would take the objects back out.
         let is_weaker =
-            |class: &&str| policy_of(&policies, class).is_some_and(|it| self.store.is_weaker(it, to));
+            |class: &&str| policy_of(&policies, class).is_some_and(|it| self.store.moves().is_weaker(it, to));
         let lifecycle = self.store.setting::<super::lifecycle::Lifecycle>(bucket)?;
         if let Some(class) = lifecycle.as_ref().and_then(|rules| rules.enabled_classes().find(is_weaker)) {
             return Err(S3Error::invalid_request(format!(

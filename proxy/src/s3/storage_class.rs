@@ -82,7 +82,7 @@ impl S3Front {
     ) -> Result<PolicyIndex, S3Error> {
         let policies = self.store.policies();
         let is_usable = |policy: PolicyIndex, label: &PolicyLabel| {
-            policy == own || !label.deprecated && self.store.require_strict(own, policy).is_ok()
+            policy == own || !label.deprecated && self.store.moves().require_strict(own, policy).is_ok()
         };
         let Some((policy, _)) = find(&policies, class).filter(|(policy, label)| is_usable(*policy, label))
         else {

@@ -70,10 +70,10 @@ impl SwiftFront {
         }
         let answer = self.get_opened(call, &object).await;
         let response = self.stamp_read(call, &container, &object, answer)?;
-        if response.status().is_success() && self.store.reports_reads(&container) {
+        if response.status().is_success() && self.store.notifications().reports_reads(&container) {
             let version = header(response.headers(), "x-object-version-id");
             let (path, origin) = (call.object_path()?, crate::store::Actor::origin(call));
-            Box::pin(self.store.report_read(
+            Box::pin(self.store.notifications().report_read(
                 (&container, &path),
                 (object.record(), version),
                 call.method == Method::HEAD,

@@ -1,18 +1,21 @@
 //! The table of who may import whom, and the licences of what we link, held by `cargo metadata`.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 /// Crate, and which of ours it may import.
-const ALLOWED: [(&str, &[&str]); 26] = [
+const ALLOWED: [(&str, &[&str]); 31] = [
     ("kodiak-fs", &[]),
     ("kodiak-ring", &["kodiak-fs"]),
     ("kodiak-auth", &[]),
     ("kodiak-listener", &[]),
-    ("kodiak-storage-api", &["kodiak-fs", "kodiak-ring"]),
+    ("kodiak-resources", &[]),
+    ("kodiak-storage-api", &["kodiak-fs", "kodiak-resources", "kodiak-ring"]),
     ("kodiak-storage-node", &["kodiak-fs", "kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-cluster", &["kodiak-fs", "kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-store", &["kodiak-auth", "kodiak-listener", "kodiak-ring", "kodiak-storage-api"]),
@@ -32,18 +35,36 @@ const ALLOWED: [(&str, &[&str]); 26] = [
             "kodiak-transfer",
         ],
     ),
-    ("kodiak-service", &["kodiak-auth", "kodiak-listener"]),
+    ("kodiak-sql", &["kodiak-auth", "kodiak-listener"]),
+    ("kodiak-blocks", &["kodiak-auth", "kodiak-listener", "kodiak-sql"]),
+    ("kodiak-service", &["kodiak-auth", "kodiak-blocks", "kodiak-listener", "kodiak-sql"]),
     ("kodiak-identity", &["kodiak-auth", "kodiak-service"]),
     ("kodiak-image", &["kodiak-service"]),
-    ("kodiak-volume", &["kodiak-fs", "kodiak-auth", "kodiak-service"]),
+    ("kodiak-volume", &["kodiak-fs", "kodiak-auth", "kodiak-blocks", "kodiak-service"]),
     ("kodiak-host", &["kodiak-fs"]),
     ("kodiak-network", &["kodiak-host", "kodiak-service"]),
-    ("kodiak-compute", &["kodiak-fs", "kodiak-auth", "kodiak-host", "kodiak-listener", "kodiak-service"]),
+    ("kodiak-tunnel", &["kodiak-blocks", "kodiak-host", "kodiak-sql"]),
+    (
+        "kodiak-compute",
+        &["kodiak-fs", "kodiak-auth", "kodiak-host", "kodiak-listener", "kodiak-service", "kodiak-tunnel"],
+    ),
     ("kodiak-launch", &[]),
     ("kodiak-dashboard", &["kodiak-auth", "kodiak-launch", "kodiak-listener", "kodiak-service"]),
     (
+        "kodiak-adapters",
+        &[
+            "kodiak-auth",
+            "kodiak-listener",
+            "kodiak-proxy",
+            "kodiak-service",
+            "kodiak-storage-api",
+            "kodiak-storage-node",
+        ],
+    ),
+    (
         "kodiak-node",
         &[
+            "kodiak-adapters",
             "kodiak-auth",
             "kodiak-cluster",
             "kodiak-compute",
@@ -117,6 +138,39 @@ fn crates_import_only_what_they_may() -> Result<()> {
             .filter(|name| name.starts_with("kodiak"))
             .collect();
         assert!(ours.iter().all(|used| allowed.contains(used)), "{name} imports {ours:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn make_up_fully_optimises_the_path_of_an_object_and_of_a_guests_io() -> Result<()> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let manifest = fs::read_to_string(folder.join("Cargo.toml"))?;
+    let (_, release) = manifest.split_once("[profile.release]").context("the release profile")?;
+    assert!(!release.contains("opt-level"), "packages are optimised throughout");
+
+    let lowered = fs::read_to_string(folder.join(".cargo/up.toml"))?;
+    let is_lowered = |name: &str| lowered.lines().any(|line| line.starts_with(&format!("kodiak-{name}.")));
+    assert!(is_lowered("dashboard"), "the file has another format");
+    for name in [
+        "adapters",
+        "auth",
+        "aws",
+        "blocks",
+        "iam",
+        "image",
+        "listener",
+        "proxy",
+        "resources",
+        "ring",
+        "sql",
+        "storage-api",
+        "storage-node",
+        "store",
+        "transfer",
+        "tunnel",
+    ] {
+        assert!(!is_lowered(name), "{name}");
     }
     Ok(())
 }

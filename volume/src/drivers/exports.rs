@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use kodiak_blocks::served::{Lent, Server, Unflushed};
 use kodiak_service::nbd::Device;
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
@@ -26,7 +27,6 @@ use super::iscsi::Targets;
 use super::pid_file;
 use super::private_sockets::{PrivateSockets, private_socket_name};
 use super::qemu::Opened;
-use super::served::{Lent, Server, Unflushed};
 use super::short_path::ShortPath;
 use crate::settings::IscsiSettings;
 

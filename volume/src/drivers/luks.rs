@@ -5,6 +5,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kodiak_blocks::served::{Lent, NAME};
 use kodiak_service::nbd::Device;
 use kodiak_service::{Error, Result};
 use tokio::process::Command;
@@ -12,7 +13,6 @@ use zeroize::Zeroizing;
 
 use super::exports::{LENT, remove};
 use super::qemu::{Opened, QemuDevice, SecretFile, file_driver};
-use super::served::{Lent, NAME};
 use super::{Disk, Driver, Exports};
 use crate::model::GIB;
 

@@ -23,7 +23,6 @@ mod pid_file;
 mod private_sockets;
 mod qemu;
 mod rbd;
-mod served;
 mod short_path;
 mod thin;
 mod zeroing;
@@ -44,12 +43,12 @@ pub use clearing::{Clearing, clear_from};
 pub use device::FileDevice;
 pub use exports::{Exports, Scratch, exports_in_use, stop_idle_exports};
 pub use file::FileDriver;
+pub use kodiak_blocks::served::Lent;
 pub use late::Late;
 pub use lvm::{LvmDriver, release_usual_group, take_usual_group};
 pub use object::ObjectDriver;
 pub use qemu::Opened;
 pub use rbd::RbdDriver;
-pub use served::Lent;
 
 /// A volume or a snapshot, which are the same thing to a back end.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]

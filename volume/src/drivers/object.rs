@@ -3,7 +3,7 @@
 //! The bytes are chunks there, and a disk is a manifest that names them. Copies name the same ones, and whoever writes to
 //! a disk gives it new ones. What a client has flushed is in the store, with as many replicas as its policy says; what it has
 //! only written is in a log of this machine's for a few seconds, in case this process dies before the client does. Where the
-//! store has a single replica, what was flushed may be in the log too, for a minute: `service/src/chunks/editor.rs`.
+//! store has a single replica, what was flushed may be in the log too, for a minute: `control-plane/blocks/src/chunks/editor.rs`.
 
 mod spares;
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use kodiak_blocks::served::{Lent, NAME};
 use kodiak_service::nbd::{Client, Device};
 use kodiak_service::{Error, Result};
 use tokio::net::UnixStream;
@@ -19,7 +20,6 @@ use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
 use super::exports::{LENT, LOOK, START, argument, remove};
-use super::served::{Lent, NAME};
 
 /// The object of QEMU's that has a secret.
 const SECRET: &str = "secret";

@@ -381,7 +381,9 @@ pub fn pieces(disk: Arc<dyn Device>, size: u64) -> impl Stream<Item = Result<Byt
 /// Pieces as one, with zeros behind them.
 fn padded(pieces: &[Bytes], length: usize) -> Bytes {
     let mut bytes = pieces.concat();
-    bytes.resize(length, 0);
+    // Without optimisation, `resize` writes one byte at a time.
+    bytes.extend_from_slice(&vec![0; length.saturating_sub(bytes.len())]);
+    bytes.truncate(length);
     bytes.into()
 }
 

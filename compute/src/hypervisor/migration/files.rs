@@ -91,8 +91,8 @@ fn next_extent(file: &File, from: u64, size: u64, has_holes: bool) -> io::Result
     if end <= start {
         return Ok(None);
     }
-    let mut extent = header(start, end - start);
-    extent.resize(HEADER_BYTES + (end - start) as usize, 0);
+    let mut extent = vec![0; HEADER_BYTES + (end - start) as usize];
+    extent[..HEADER_BYTES].copy_from_slice(&header(start, end - start));
     file.read_exact_at(&mut extent[HEADER_BYTES..], start)?;
     if extent[HEADER_BYTES..].chunks(BLOCK_BYTES).all(is_zeros) {
         extent.clear();

@@ -1,5 +1,8 @@
 //! Reads the MessagePack in MinIO's metadata. Each method returns `None` for another type, or if the data ends early.
 
+use rmp::Marker::{self, *};
+use rmp::decode;
+
 #[derive(Clone)]
 pub(super) struct Reader<'a> {
     pub(super) rest: &'a [u8],
@@ -12,56 +15,47 @@ impl<'a> Reader<'a> {
         Some(taken)
     }
 
-    fn big_endian(&mut self, length: u64) -> Option<u64> {
-        Some(self.take(length)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    fn peek(&self) -> Option<Marker> {
+        self.rest.first().copied().map(Marker::from_u8)
     }
 
     /// No number that a scan needs is negative, although some have signed types.
     pub(super) fn integer(&mut self) -> Option<u64> {
-        match self.big_endian(1)? {
-            small @ 0..=0x7f => Some(small),
-            unsigned @ 0xcc..=0xcf => self.big_endian(1 << (unsigned - 0xcc)),
-            signed @ 0xd0..=0xd3 => self.big_endian(1 << (signed - 0xd0)),
-            _ => None,
-        }
+        decode::read_int::<i128, _>(&mut self.rest).ok().map(|number| number as u64)
     }
 
     /// The content of a text or a byte string.
     pub(super) fn bytes(&mut self) -> Option<Reader<'a>> {
-        let length = match self.big_endian(1)? {
-            short @ 0xa0..=0xbf => short - 0xa0,
-            binary @ 0xc4..=0xc6 => self.big_endian(1 << (binary - 0xc4))?,
-            text @ 0xd9..=0xdb => self.big_endian(1 << (text - 0xd9))?,
-            _ => return None,
+        let length = match self.peek()? {
+            Bin8 | Bin16 | Bin32 => decode::read_bin_len(&mut self.rest),
+            _ => decode::read_str_len(&mut self.rest),
         };
-        Some(Reader { rest: self.take(length)? })
+        Some(Reader { rest: self.take(length.ok()?.into())? })
     }
 
     /// Enters an array or a map, and returns its number of values. A map's keys count as values.
     pub(super) fn enter(&mut self) -> Option<u64> {
-        match self.big_endian(1)? {
-            map @ 0x80..=0x8f => Some(2 * (map - 0x80)),
-            array @ 0x90..=0x9f => Some(array - 0x90),
-            array @ 0xdc..=0xdd => self.big_endian(2 << (array - 0xdc)),
-            map @ 0xde..=0xdf => Some(2 * self.big_endian(2 << (map - 0xde))?),
-            _ => None,
+        match self.peek()? {
+            FixMap(_) | Map16 | Map32 => Some(2 * u64::from(decode::read_map_len(&mut self.rest).ok()?)),
+            _ => decode::read_array_len(&mut self.rest).ok().map(u64::from),
         }
     }
 
     /// Moves past one value with all that it contains.
     pub(super) fn skip(&mut self) -> Option<()> {
+        // rmp's `MessageLen` would do this, but panics at an extension, such as a time.
         let mut left: u64 = 1;
         while left > 0 {
             left -= 1;
-            match *self.rest.first()? {
-                0x80..=0x9f | 0xdc..=0xdf => left = left.checked_add(self.enter()?)?,
-                0xa0..=0xbf | 0xc4..=0xc6 | 0xd9..=0xdb => _ = self.bytes()?,
-                // Nil, a boolean or a small negative number.
-                0xc0 | 0xc2 | 0xc3 | 0xe0..=0xff => _ = self.take(1)?,
-                // An extension, such as a time, has a length and a type after its tag.
-                0xc7 => {
-                    let length = u64::from(*self.rest.get(1)?);
-                    self.take(3 + length)?;
+            match self.peek()? {
+                FixArray(_) | Array16 | Array32 | FixMap(_) | Map16 | Map32 => {
+                    left = left.checked_add(self.enter()?)?
+                }
+                FixStr(_) | Str8 | Str16 | Str32 | Bin8 | Bin16 | Bin32 => _ = self.bytes()?,
+                Null | True | False => _ = self.take(1)?,
+                Ext8 => {
+                    let length = decode::read_ext_meta(&mut self.rest).ok()?.size;
+                    self.take(length.into())?;
                 }
                 _ => _ = self.integer()?,
             }

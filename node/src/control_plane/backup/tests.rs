@@ -1,6 +1,8 @@
 //! Retention and restore of database backups.
 
+use kodiak_service::db::row;
 use kodiak_service::testing::MemoryObjects;
+use kodiak_service::values;
 
 use super::*;
 
@@ -139,4 +141,24 @@ async fn copies_of_older_versions_are_restored_and_go_in_their_turn() {
     assert_eq!(rig.objects.names()[0], time);
     rig.add(3, "a").await.unwrap();
     assert_ne!(rig.objects.names()[0], time);
+}
+
+#[tokio::test]
+async fn a_restored_file_has_the_commits_that_closing_leaves_in_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let at = |name: &str| DatabaseSettings { file: folder.path().join(name), ..Default::default() };
+    let (restored, installed) = (at("control.db.restored"), at("control.db"));
+    let database = Database::open(&restored).await.unwrap();
+    generation::adopt(&database).await.unwrap();
+    // Two connections that close at the same time also leave the log to each other.
+    let other = Database::open_unmigrated(&restored).await.unwrap();
+    assert!(other.has_table("generation").await.unwrap());
+
+    replace(&installed.file, database, &restored.file).await.unwrap();
+
+    let copy = at("copy.db");
+    std::fs::copy(&installed.file, &copy.file).unwrap();
+    let database = Database::open_unmigrated(&copy).await.unwrap();
+    let found = row(&mut database.read().await.unwrap(), "SELECT adopted FROM generation", values![]).await;
+    assert!(found.unwrap().unwrap().get::<bool>("adopted").unwrap());
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use kodiak_adapters::objects::Inside;
 use kodiak_proxy::store::{Precondition, Store};
 use kodiak_service::objects::Objects;
 use kodiak_service::{Error, Result};
@@ -14,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use crate::config::data;
 use crate::config::data::OPENRC;
 use crate::config::settings::Settings;
-use crate::control_plane::objects::Inside;
 use crate::control_plane::{backup, control, migration};
 
 const CONTAINER: &str = "database";

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
+use kodiak_adapters::fenced;
 use kodiak_cluster::disk::Slot;
 use kodiak_cluster::{ClusterMap, MemberDevice, Membership};
 use kodiak_proxy::store::{Placement, Store};
@@ -27,7 +28,7 @@ use tokio::sync::Mutex;
 use super::last_copy::{Departure, FORCE};
 use super::member::{self, Serving};
 use super::ring_files::{self, RingFile};
-use super::{assignments, fenced, standalone};
+use super::{assignments, standalone};
 use crate::classes::proposed;
 use crate::config::data;
 use crate::config::roles::{Role, Roles};

@@ -8,12 +8,13 @@ mod votes;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use kodiak_adapters::fenced;
 use kodiak_storage_api::{Holding, Placement};
 
 use super::{Current, Devices, blocking};
 use crate::config::settings::Settings;
+use crate::object_plane::assignments;
 use crate::object_plane::ring_files::RingFile;
-use crate::object_plane::{assignments, fenced};
 pub(super) use last_step::LastStep;
 
 const NOTHING: &str = "there is no unfinished raise of replicas or removal of a device to take back";

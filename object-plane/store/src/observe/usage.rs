@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster::{NodeState, Question};
 use super::{Observer, Space};
+use crate::boxed;
 use crate::store::StoreError;
 
 const MAX_BUCKETS: usize = 100_000;
@@ -92,6 +93,7 @@ impl Observer {
         Ok(Usage { nodes, ..usage })
     }
 
+    #[boxed]
     pub(super) async fn measure(&self, query: &UsageQuery) -> Result<Usage, StoreError> {
         // The other accounts hold uploads, which count for their owners, and small internal records.
         let is_shown = |account: &str| !account.starts_with('\0');

@@ -15,6 +15,7 @@ use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use super::{Store, StoreError, WriteError, missing_record};
+use crate::boxed;
 
 #[cfg(doc)]
 use super::ReaperSettings;
@@ -80,6 +81,7 @@ impl Store {
     }
 
     /// What has become of an account, from a majority of its replicas.
+    #[boxed]
     pub(super) async fn life(&self, account: &str) -> Result<Life, StoreError> {
         let key = self.map().account(account);
         let look = || async { self.undisputed(&self.map().account_replicas(key), key).await };
@@ -121,7 +123,7 @@ impl Store {
         // One request looks, and the others do not wait for it.
         let assumed = known.is_none_or(|(lives, _)| lives);
         self.living.note(account, assumed);
-        Box::pin(self.life(account)).await.map_or(assumed, |life| life == Life::Lives)
+        self.life(account).await.map_or(assumed, |life| life == Life::Lives)
     }
 
     /// Marks an account as deleted: on stable storage at a majority of its replicas when this returns. What

@@ -15,6 +15,7 @@ use kodiak_storage_api::{
 
 use super::affinity::WriteAffinity;
 use super::{Store, StoreError, handoff, hedge, quorum};
+use crate::boxed;
 use crate::observe::record::Timer;
 
 /// Each write to a replica holds one, because it continues after a majority has responded.
@@ -39,6 +40,7 @@ impl Store {
         self.by_newest_map(|| self.place_block(owner, policy, id, (digest, data.clone()), in_flight)).await
     }
 
+    #[boxed]
     async fn place_block(
         &self,
         owner: &ObjectPath,
@@ -142,6 +144,7 @@ fn nearest(seats: Vec<Seat>, affinity: &WriteAffinity, copies: usize) -> Vec<Rep
     order.map(|seat| seat.replica.clone()).collect()
 }
 
+#[boxed]
 async fn read_from(
     store: &Store,
     object: &ObjectPath,

@@ -171,7 +171,7 @@ impl Store {
             let swapped = swapped.await;
             if versioned {
                 drop(lock);
-                return Box::pin(store.remove_head(&path, policy, &condition)).await;
+                return store.remove_head(&path, policy, &condition).await;
             }
             if swapped == Err(StoreError::NoObject) {
                 // Whoever deleted it may have died before the listing showed it: a client that tries again is told

@@ -23,6 +23,7 @@ use tokio::time::{Instant, timeout};
 
 use super::integrity::Suspects;
 use super::{Store, StoreError, hedge};
+use crate::boxed;
 use crate::observe::record::Timer;
 use verify::Digests;
 
@@ -60,6 +61,7 @@ pub(super) struct Fragments {
 impl Fragments {
     /// Verified bytes of a range of the block: from the fragments that hold it, and what cannot be read
     /// from the same range of others.
+    #[boxed]
     pub(super) async fn read(&self, range: Range<u32>) -> Result<Bytes, StoreError> {
         match self.read_range(range.clone()).await {
             // The block may have another code, or a fragment that its device could not vouch for may be wrong.
@@ -124,6 +126,7 @@ impl Fragments {
     }
 
     /// The same range of enough fragments to decode, by fragment. The primary of `failed` is not asked again.
+    #[boxed]
     async fn gather(
         &self,
         failed: Option<usize>,

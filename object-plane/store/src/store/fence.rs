@@ -9,6 +9,7 @@ use kodiak_storage_api::{BOUNDS, Directory, DirectoryChange, DirectoryWrite, Rep
 
 use super::directories::{CHANGE_ATTEMPTS, merge};
 use super::{Store, StoreError, Weakness, missing_record};
+use crate::boxed;
 
 /// Its value is always empty, so only its timestamp is stored.
 const HEADER: &str = "x-container-sysmeta-fence";
@@ -91,6 +92,7 @@ impl Store {
     }
 
     /// Sends one change with this timestamp to a container's replicas, and returns the record of a majority.
+    #[boxed]
     pub(super) async fn write_record(
         &self,
         path: &str,

@@ -16,6 +16,7 @@ use self::tombstones::{Rounds, first_disputed};
 use super::shards::Part;
 use super::versions::versions_container;
 use super::{Store, StoreError, quorum};
+use crate::boxed;
 use crate::observe::record::Timer;
 
 /// After every name that begins with NUL and before every other.
@@ -120,6 +121,7 @@ impl Store {
         self.by_newest_map(|| self.list_by_map(&path, query.clone())).await
     }
 
+    #[boxed]
     async fn list_by_map(&self, path: &str, query: ListQuery) -> Result<Page, StoreError> {
         let mut map = self.fresh_map(path).await?;
         for _ in 0..ATTEMPTS {
@@ -169,6 +171,7 @@ impl Store {
     }
 
     /// A page of the rows that are in the parts, each of which is asked by its own bounds.
+    #[boxed]
     async fn list(&self, parts: &[Part], query: ListQuery) -> Result<Page, NodeError> {
         if let [Part { key, replicas, bounds }] = parts
             && let [only] = replicas.as_slice()
@@ -211,6 +214,7 @@ impl Store {
     }
 
     /// The pages of a read quorum of each part, before [`prefixes::roll_up`].
+    #[boxed]
     async fn replica_pages(&self, parts: &[Part], query: &ListQuery) -> Result<Vec<Page>, NodeError> {
         let mut pages = Vec::new();
         for Part { key, replicas, bounds } in parts {
@@ -238,7 +242,7 @@ impl Store {
         let mut rows = ListQuery { delimiter: None, limit: LOOK, ..query.clone() };
         let mut page = Page::default();
         loop {
-            let found = Box::pin(self.list(parts, rows.clone())).await?;
+            let found = self.list(parts, rows.clone()).await?;
             // Where names lie in folders the next one tells enough; elsewhere ever more are asked for.
             rows.limit = (rows.limit * 4).min(query.limit + 1);
             let mut jumped = false;

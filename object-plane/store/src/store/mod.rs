@@ -72,7 +72,7 @@ pub use encryption::{EncryptionSettings, KeyError, KeyVersion};
 pub use error::StoreError;
 pub use events::{
     Announced, ChangeError, Changed, DEFAULT_BACKLOG, DeliveryError, DestinationKind, Effect, EventAction,
-    EventOrigin, EventRule, EventRules, EventSender, Webhook,
+    EventOrigin, EventRule, EventRules, EventSender, Notifications, Webhook,
 };
 pub use garbage::{COMPLETING, CleanupHold, CleanupHost, Collector, GarbageCursor, Orphans, PeerState};
 pub use integrity::{Finding, Inspection};
@@ -81,7 +81,8 @@ pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use lifecycle::LifecycleSettings;
 pub use listing::go_on_after;
 pub use moves::{
-    Amount, DataLocation, MovePlan, MoveReport, Outcome as MoveOutcome, Stored, Target, Throttle, data_policy,
+    Amount, DataLocation, MovePlan, MoveReport, Moves, Outcome as MoveOutcome, Stored, Target, Throttle,
+    data_policy,
 };
 pub use names::{AdoptError, BucketNames, NameCollision, is_user_account, valid_bucket_name};
 pub use object_lock::{
@@ -220,7 +221,7 @@ pub struct Store {
     living: Living,
     events: events::Events,
     transfers: Option<Arc<dyn transfer::TransferHooks>>,
-    moves: moves::Moves,
+    moves: moves::Shared,
     brake: garbage::Brake,
     pub(crate) bucket_logs: crate::logging::Buffer,
     unlimited: quota::Unlimited,

@@ -19,6 +19,7 @@ use super::register::Register;
 use super::transfer::{is_stub, may_be_imported};
 use super::versions::{KeyState, WhichVersion, is_versioned_head};
 use super::{ByteStream, DataLocation, Store, StoreError};
+use crate::boxed;
 
 /// An object that is being read. Its bytes are those of one version, whatever happens meanwhile.
 pub struct OpenObject {
@@ -164,6 +165,7 @@ impl Store {
     }
 
     /// A verified piece of a block from the first replica that has it intact.
+    #[boxed]
     pub(super) async fn read_piece(
         &self,
         object: &ObjectPath,

@@ -75,7 +75,7 @@ impl Store {
         match only.node.cached_directory(only.device, key) {
             Some(record) if record.exists() && self.lives(account).await => Ok(record),
             Some(_) => Err(StoreError::NoContainer),
-            None => Ok(Arc::new(Box::pin(self.own_directory(account, container)).await?.directory)),
+            None => Ok(Arc::new(self.own_directory(account, container).await?.directory)),
         }
     }
 

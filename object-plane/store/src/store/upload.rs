@@ -23,6 +23,7 @@ use super::encryption::chunks;
 use super::md5::{self, Hashers, Md5Chain, Md5Stream};
 use super::partial::{Partial, Position};
 use super::{ByteStream, DataLocation, NewObject, SharedStore, Store, StoreError, UPLOADS, garbage};
+use crate::boxed;
 use crate::observe::record::carry;
 use encrypt::Encrypting;
 
@@ -333,6 +334,7 @@ impl Upload {
     }
 
     /// Hands the gathered block over to be hashed and written while the next one is gathered.
+    #[boxed]
     async fn send_block(&mut self) -> Result<(), StoreError> {
         let Some(partial) = self.partial.take() else { return Ok(()) };
         let (digest, data) = Box::pin(partial.finish()).await?.freeze();

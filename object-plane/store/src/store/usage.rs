@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::shards::Part;
 use super::versions::versions_container;
 use super::{PARTS, Store, StoreError, UPLOADS, quorum};
+use crate::boxed;
 
 const PAGE: usize = 1000;
 /// Buckets, or shards of one bucket, whose current versions are read at once.
@@ -205,6 +206,7 @@ impl Store {
         }
     }
 
+    #[boxed]
     async fn current_versions(&self, path: &str) -> Result<Option<Sum>, StoreError> {
         let mut total = Sum::default();
         for parts in self.all_parts(path).await?.chunks(AT_ONCE) {

@@ -281,8 +281,10 @@ impl Store {
                     Err(StoreError::NoContainer) => return Ok(true),
                     Err(error) => return Err(error),
                 };
-                let event =
-                    self.announce(&container, &path, EventAction::Expire(None), Default::default).await?;
+                let event = self
+                    .notifications()
+                    .announce(&container, &path, EventAction::Expire(None), Default::default)
+                    .await?;
                 let deleted = self.delete_object(&path, container.policy, Precondition::Is(timestamp)).await;
                 match event.settle(deleted.map(|_| Deletion::PLAIN)).await {
                     Ok(_) | Err(StoreError::NoObject | StoreError::PreconditionFailed) => Ok(true),

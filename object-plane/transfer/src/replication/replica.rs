@@ -69,7 +69,7 @@ impl Transfers {
         self.replica_record(bucket, peer).await.map(drop)
     }
 
-    /// Makes an unused bucket a replica. Returns its [`incarnation`].
+    /// Makes an unused bucket a replica. Returns its `incarnation`.
     pub async fn attach_replica(&self, bucket: &Directory, peer: Peer<'_>) -> Result<String, StoreError> {
         if bucket.header(ROLE).is_none() && self.is_empty_bucket(bucket).await? {
             self.set_replica(bucket, true).await?;

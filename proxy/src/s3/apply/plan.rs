@@ -337,7 +337,10 @@ impl Planner<'_> {
             Setting::Cors | Setting::Website => plan.claims_name = true,
             Setting::Notification => {
                 for rule in &stored::<EventRules>(self.front, bucket)?.0 {
-                    let exists = store.webhook(&rule.webhook).is_some_and(|webhook| webhook.admits(account));
+                    let exists = store
+                        .notifications()
+                        .webhook(&rule.webhook)
+                        .is_some_and(|webhook| webhook.admits(account));
                     refuse_if(
                         !exists,
                         &format!("No webhook {} is configured for this account.", rule.webhook),

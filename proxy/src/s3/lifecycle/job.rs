@@ -110,7 +110,7 @@ impl Worker {
     async fn turn(&self, name: &str) -> Result<bool, StoreError> {
         let entry = Schedule::of(&self.store).scheduled(name).await?;
         let Some((bucket, lifecycle)) = self.rules(name).await? else {
-            self.store.forget_failed_transition(name);
+            self.store.moves().forget_failed_transition(name);
             return self.retire(&entry).await.map(|()| false);
         };
         let now = self.store.confirmed_now();
@@ -139,7 +139,7 @@ impl Worker {
             return Schedule::of(&self.store).reschedule(&entry, 0, saved).await.map(|()| true);
         }
         if !progress.failed {
-            self.store.forget_failed_transition(name);
+            self.store.moves().forget_failed_transition(name);
         }
         let midnight = self.day.midnight_after(progress.begun, 0);
         let due = if progress.failed { midnight.min(self.store.confirmed_now() + RETRY) } else { midnight };
@@ -173,7 +173,7 @@ impl Worker {
 
     /// Returns whether any of them must be tried again.
     async fn transition_all(&self, bucket: &str, transitions: Vec<Due>) -> bool {
-        let throttle = Throttle::new(self.store.default_move_rate());
+        let throttle = Throttle::new(self.store.moves().default_move_rate());
         let attempts: Vec<_> =
             transitions.iter().map(|due| self.transition_one(bucket, due, &throttle)).collect();
         let tallies: Vec<Tally> = stream::iter(attempts).buffer_unordered(CONCURRENCY).collect().await;
@@ -189,7 +189,9 @@ impl Worker {
             Ok(MoveOutcome::Unneeded) => {}
             Err(StoreError::PreconditionFailed | StoreError::NoObject | StoreError::NoContainer) => {}
             Err(error) => {
-                self.store.note_failed_transition(bucket, format!("cannot move {:?}: {error}", due.key));
+                self.store
+                    .moves()
+                    .note_failed_transition(bucket, format!("cannot move {:?}: {error}", due.key));
                 tally.failed = 1;
             }
         }

@@ -164,5 +164,5 @@ pub(super) async fn transition(
         policy_of(&policies, class).filter(|policy| *policy != current).map(Target::Class)
     };
     let which = noncurrent.map_or(WhichVersion::Current, WhichVersion::Id);
-    store.move_version((&path, bucket.policy), which, choose, throttle).await
+    store.moves().move_version((&path, bucket.policy), which, choose, throttle).await
 }

@@ -64,7 +64,11 @@ impl S3Front {
     ) -> Result<(), S3Error> {
         let mut tested = BTreeMap::new();
         for rule in rules {
-            let webhook = self.store.webhook(&rule.webhook).filter(|webhook| webhook.admits(call.account()));
+            let webhook = self
+                .store
+                .notifications()
+                .webhook(&rule.webhook)
+                .filter(|webhook| webhook.admits(call.account()));
             let missing = || unusable(rule, "The operator has configured no such webhook for this account.");
             let webhook = webhook.ok_or_else(missing)?;
             if !skips_test && rule.kind != DestinationKind::Function {
@@ -110,6 +114,6 @@ impl S3Front {
         path: &ObjectPath,
         action: EventAction,
     ) -> Result<Announced, S3Error> {
-        Ok(self.store.announce(bucket, path, action, || call.origin()).await?)
+        Ok(self.store.notifications().announce(bucket, path, action, || call.origin()).await?)
     }
 }

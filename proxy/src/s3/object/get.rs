@@ -119,8 +119,10 @@ impl S3Front {
                 response.headers_mut().insert(name, value);
             }
         }
-        if let Some(bucket) = call.record.as_deref().filter(|bucket| self.store.reports_reads(bucket)) {
-            Box::pin(self.store.report_read(
+        if let Some(bucket) =
+            call.record.as_deref().filter(|bucket| self.store.notifications().reports_reads(bucket))
+        {
+            Box::pin(self.store.notifications().report_read(
                 (bucket, &call.path()),
                 (record, version.as_deref()),
                 call.is_head(),

@@ -37,7 +37,7 @@ pub fn error(code: &'static str, message: &str) {
     });
 }
 
-/// Explains a denial that no [`decision`] has explained.
+/// Explains a denial that no `decision` has explained.
 pub fn refusal(why: impl std::fmt::Display) {
     edit(|draft| {
         if draft.rule.is_empty() {

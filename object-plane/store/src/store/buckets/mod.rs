@@ -20,6 +20,7 @@ use tokio::time::timeout;
 use super::fence::INTENT;
 use super::transfer::is_importing;
 use super::{PARTS, Precondition, Store, StoreError, UPLOADS, quorum};
+use crate::boxed;
 
 const PAGE: usize = 1000;
 const CONCURRENT_DELETES: usize = 32;
@@ -137,6 +138,7 @@ impl Store {
         self.create_container(account, name, policy, Vec::new()).await.map(|_| true)
     }
 
+    #[boxed]
     async fn is_on_majority(
         &self,
         account: &str,

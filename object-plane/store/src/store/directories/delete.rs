@@ -8,6 +8,7 @@ use kodiak_storage_api::{
 
 use super::merge;
 use super::undo::needs_undo_record;
+use crate::boxed;
 use crate::store::error::unwritten;
 use crate::store::fence::Fence;
 use crate::store::{Store, StoreError, Versioning, Weakness, quorum};
@@ -63,6 +64,7 @@ impl Store {
 
     /// Deletes a directory that has no rows. Each replica looks for itself: an acknowledged row is at a
     /// majority, so one of any majority refuses. What a minority has deleted is made again.
+    #[boxed]
     pub(in crate::store) async fn delete_empty(
         &self,
         key: DirectoryKey,

@@ -12,6 +12,7 @@ use kodiak_storage_api::{Directory, DirectoryChange, DirectoryInfo, NodeError, P
 
 use super::accounts::{Life, owner_of};
 use super::{Store, StoreError};
+use crate::boxed;
 
 pub(super) use replicas::{CHANGE_ATTEMPTS, merge};
 
@@ -125,6 +126,7 @@ impl Store {
     }
 
     /// A container's record, and the totals of its own directory alone.
+    #[boxed]
     pub(super) async fn own_directory(
         &self,
         account: &str,

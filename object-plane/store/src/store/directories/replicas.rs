@@ -4,6 +4,7 @@ use kodiak_storage_api::{
     Directory, DirectoryChange, DirectoryInfo, DirectoryKey, DirectoryWrite, Mode, NodeError, Replica, Tree,
 };
 
+use crate::boxed;
 use crate::observe::record::Timer;
 use crate::store::{Store, StoreError, Weakness, missing_record, quorum};
 
@@ -14,6 +15,7 @@ const DISPUTED: &str = "too few replicas responded to confirm a deletion";
 impl Store {
     /// Changes a record, at a majority, by a time that is newer than that of what it replaces: proxies' clocks
     /// differ, and a change with an older time would be taken without having an effect.
+    #[boxed]
     pub(in crate::store) async fn change(
         &self,
         key: DirectoryKey,
@@ -58,6 +60,7 @@ impl Store {
 
     /// What is known of a directory. If unreachable replicas decide whether it was deleted, an empty one counts as
     /// deleted. Entries prove nothing either way, because their replica may have missed their deletion too.
+    #[boxed]
     pub(in crate::store) async fn directory(
         &self,
         replicas: &[Replica],
@@ -97,6 +100,7 @@ impl Store {
     }
 
     /// What anybody knows of a container whose policy is `available`, where too few replicas answer.
+    #[boxed]
     pub(in crate::store) async fn available_container(
         &self,
         replicas: &[Replica],
@@ -109,6 +113,7 @@ impl Store {
         (mode == Mode::Available).then_some(info)
     }
 
+    #[boxed]
     async fn ask_directory(
         &self,
         replicas: &[Replica],

@@ -3,6 +3,7 @@
 use kodiak_storage_api::{DirectoryInfo, Entry, ListQuery, NodeError, Replica, Row};
 
 use super::as_account;
+use crate::boxed;
 use crate::store::accounts::{Life, owner_of};
 use crate::store::{Store, StoreError, missing_record, pair, quorum};
 
@@ -54,7 +55,7 @@ impl Store {
     #[doc(hidden)]
     pub async fn ensure_listed(&self, account: &str, container: &str) -> Result<(), StoreError> {
         // Many clients create their bucket before each upload. That must work while the account's listing is down.
-        let entry = Box::pin(self.account_row(account, container)).await;
+        let entry = self.account_row(account, container).await;
         if entry.is_ok_and(|entry| entry.is_none_or(|row| row.deleted)) {
             Box::pin(self.confirm_totals(&format!("{account}/{container}"))).await?;
         }
@@ -64,6 +65,7 @@ impl Store {
     /// Makes the account show a container as it is, or that it is gone. Others may do the same for what they
     /// have seen: each writes a row newer than the one that is there, and then looks whether it is still
     /// true. Whoever writes last makes it so.
+    #[boxed]
     pub(in crate::store) async fn show_container(
         &self,
         account: &str,
@@ -101,6 +103,7 @@ impl Store {
     }
 
     /// The newest row that an account has of a container.
+    #[boxed]
     async fn account_row(&self, account: &str, container: &str) -> Result<Option<Row>, StoreError> {
         let key = self.map().account(account);
         let prefix = container.to_owned();
@@ -137,6 +140,7 @@ impl Store {
         }
     }
 
+    #[boxed]
     async fn write_account_row(&self, account: &str, row: Row) -> Result<(), StoreError> {
         let key = self.map().account(account);
         let write_all = || async {

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::KeyError;
 use super::key::Key;
+use crate::boxed;
 use crate::store::{Store, StoreError};
 
 const ACCOUNT: &str = "\0keyring";
@@ -216,6 +217,7 @@ impl Store {
     }
 
     /// The version that encrypts new objects.
+    #[boxed]
     pub(super) async fn current_key(&self, name: &str) -> Result<(VersionId, Key), KeyError> {
         let mut keyring = self.keyring(LEASE).await?;
         if keyring.latest(name).is_none() {
@@ -331,6 +333,7 @@ impl Store {
     }
 
     /// The keyring as it was at most `age` before the call.
+    #[boxed]
     async fn keyring(&self, age: Duration) -> Result<Arc<Snapshot>, KeyError> {
         let (cache, asked) = (&self.encryption.keyring, Instant::now());
         let fresh = || cache.snapshot.load_full().filter(|snapshot| snapshot.read_at + age > asked);
@@ -342,7 +345,7 @@ impl Store {
             return Ok(snapshot);
         }
         let read_at = Instant::now();
-        let headers = match Box::pin(self.own_directory(ACCOUNT, CONTAINER)).await {
+        let headers = match self.own_directory(ACCOUNT, CONTAINER).await {
             Ok(info) => info.directory.headers,
             Err(StoreError::NoContainer) => Default::default(),
             Err(error) => return Err(error.into()),

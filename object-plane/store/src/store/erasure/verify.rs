@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kodiak_storage_api::{BlockChecksums, Codec, FragmentRead, Health, NodeError};
 
 use super::Fragments;
+use crate::boxed;
 use crate::store::hedge;
 
 /// Where the digest of a fragment comes from.
@@ -31,7 +32,7 @@ impl Fragments {
                     return Err(NodeError::Corrupt("the fragment belongs to another block".into()));
                 }
                 // An earlier release has repaired or received it.
-                None if self.key.data.expects_checksums() => Box::pin(self.find_checksums()).await,
+                None if self.key.data.expects_checksums() => self.find_checksums().await,
                 None => {}
             }
             self.check(fragment, stored.len as usize, &stored.digest).inspect_err(|_| self.suspect())?;
@@ -85,6 +86,7 @@ impl Fragments {
     }
 
     /// Asks the primaries for the checksums, until one has them.
+    #[boxed]
     async fn find_checksums(&self) {
         if self.has_checksums() {
             return;

@@ -10,6 +10,7 @@ use kodiak_storage_api::{BlockChecksums, BlockWrite, Health, NodeError, ObjectPa
 use tokio::time::timeout;
 
 use super::Fragments;
+use crate::boxed;
 use crate::observe::record::Timer;
 use crate::store::StoreError;
 use crate::store::error::worst;
@@ -90,6 +91,7 @@ impl Fragments {
     }
 
     /// Returns when no fragment is worth waiting for.
+    #[boxed]
     async fn place(&self, writes: &[BlockWrite]) -> Result<Vec<Slot>, StoreError> {
         let slot = |primary: &Replica| Slot { attempts: vec![primary.clone()], ..Slot::default() };
         let (mut slots, mut spares): (Vec<Slot>, _) = (self.replicas.iter().map(slot).collect(), None);
@@ -170,6 +172,7 @@ impl Fragments {
         stored.len() >= code.write_quorum() && (survives_a_node(&stored) || !survives_a_node(&self.replicas))
     }
 
+    #[boxed]
     pub(in crate::store) async fn encode(
         &self,
         owner: ObjectPath,

@@ -2,7 +2,7 @@
 //!
 //! A change of an object in a bucket with a matching rule takes three steps:
 //!
-//! 1. [`Store::announce`] stores an unconfirmed entry in the queue.
+//! 1. [`Notifications::announce`] stores an unconfirmed entry in the queue.
 //! 2. The caller makes the change.
 //! 3. [`Announced::settle`] confirms the entry, or removes it if the change was refused. Only then is the change
 //!    acknowledged.
@@ -106,35 +106,45 @@ struct Pending {
     entries: Vec<(Arc<Queue>, Entry)>,
 }
 
+/// Queues the events of requests. [`Store::notifications`] returns it.
+#[derive(Clone, Copy)]
+pub struct Notifications<'a> {
+    store: &'a Arc<Store>,
+}
+
 impl Store {
+    #[doc(hidden)]
+    pub fn notifications(self: &Arc<Self>) -> Notifications<'_> {
+        Notifications { store: self }
+    }
+}
+
+impl Notifications<'_> {
     /// Prepares the events of a change. Fails with [`StoreError::Overloaded`] while a webhook's backlog is full,
     /// unless the change is an expiry.
-    #[doc(hidden)]
     pub async fn announce(
-        self: &Arc<Self>,
+        self,
         bucket: &Directory,
         path: &ObjectPath,
         action: EventAction,
         origin: impl FnOnce() -> EventOrigin,
     ) -> Result<Announced, StoreError> {
-        let Some(rules) = self.setting::<EventRules>(bucket)? else { return Ok(Announced(None)) };
-        let change = Change::new(bucket, path, action, origin(), self.clock.now());
+        let Some(rules) = self.store.setting::<EventRules>(bucket)? else { return Ok(Announced(None)) };
+        let change = Change::new(bucket, path, action, origin(), self.store.clock.now());
         // Boxed, to keep the futures of requests without notifications small.
         Box::pin(self.enqueue(&rules, change)).await
     }
 
     /// Whether a rule of the bucket may select reads.
-    #[doc(hidden)]
-    pub fn reports_reads(&self, bucket: &Directory) -> bool {
+    pub fn reports_reads(self, bucket: &Directory) -> bool {
         let selects =
             |rule: &EventRule| rule.events.iter().any(|event| event.starts_with("s3:ObjectAccessed:"));
-        matches!(self.setting::<EventRules>(bucket), Ok(Some(rules)) if rules.0.iter().any(selects))
+        matches!(self.store.setting::<EventRules>(bucket), Ok(Some(rules)) if rules.0.iter().any(selects))
     }
 
     /// Queues the event of a GET or HEAD. If that fails, the event is dropped and the read goes on.
-    #[doc(hidden)]
     pub async fn report_read(
-        self: &Arc<Self>,
+        self,
         (bucket, path): (&Directory, &ObjectPath),
         (record, version): (&ObjectRecord, Option<&str>),
         is_head: bool,
@@ -145,7 +155,7 @@ impl Store {
             let Some(pending) = self.announce(bucket, path, action, || origin).await?.0 else {
                 return Ok(());
             };
-            let (time, version) = (self.clock.now(), version.map(str::to_owned));
+            let (time, version) = (self.store.clock.now(), version.map(str::to_owned));
             pending.confirm(Some(Outcome { time, version, ..pending.change.created(record, None) })).await
         };
         if let Err(error) = queued.await {
@@ -153,7 +163,11 @@ impl Store {
         }
     }
 
-    async fn enqueue(self: &Arc<Self>, rules: &EventRules, change: Change) -> Result<Announced, StoreError> {
+    pub fn webhook(self, name: &str) -> Option<Arc<Webhook>> {
+        self.store.events.webhook(name)
+    }
+
+    async fn enqueue(self, rules: &EventRules, change: Change) -> Result<Announced, StoreError> {
         let mut entries = Vec::new();
         for (index, rule) in rules.0.iter().enumerate() {
             let wanted = change.possible_events().iter().filter(|event| rule.wants(event));
@@ -163,8 +177,8 @@ impl Store {
             if events.is_empty() || is_barred || !rule.covers(&change.key) {
                 continue;
             }
-            let queue = self.events.queue(&rule.webhook);
-            queue.admit(self, &change.action).await?;
+            let queue = self.store.events.queue(&rule.webhook);
+            queue.admit(self.store, &change.action).await?;
             let entry = Entry { change: change.clone(), index, rule: rule.id.clone(), events, outcome: None };
             entries.push((queue, entry));
         }
@@ -174,10 +188,10 @@ impl Store {
         // An edit leaves no evidence to recover from, and a client's retry of it causes the event anyway.
         if !change.action.is_edit() {
             for (queue, entry) in &entries {
-                queue.put(self, entry).await?;
+                queue.put(self.store, entry).await?;
             }
         }
-        Ok(Announced(Some(Box::new(Pending { store: self.clone(), change, entries }))))
+        Ok(Announced(Some(Box::new(Pending { store: self.store.clone(), change, entries }))))
     }
 }
 

@@ -63,7 +63,7 @@ impl Queue {
     /// Makes sure that the queue exists and has room for one more entry.
     pub(super) async fn admit(&self, store: &Store, action: &EventAction) -> Result<(), StoreError> {
         // Another node may be able to deliver to a webhook that this one does not know.
-        let limit = store.webhook(&self.name).map_or(DEFAULT_BACKLOG, |webhook| webhook.max_backlog);
+        let limit = store.events.webhook(&self.name).map_or(DEFAULT_BACKLOG, |webhook| webhook.max_backlog);
         // Readers must not be able to fill the backlog, which would stop writes.
         let limit = if action.is_read() { limit / 2 } else { limit };
         if let Some(count) = &mut *self.count.lock()

@@ -57,7 +57,11 @@ impl Scene {
     }
 
     async fn announce(&self, key: &str, action: EventAction) -> Announced {
-        self.store.announce(&self.bucket, &path(key), action, EventOrigin::default).await.unwrap()
+        self.store
+            .notifications()
+            .announce(&self.bucket, &path(key), action, EventOrigin::default)
+            .await
+            .unwrap()
     }
 
     async fn write(&self, key: &str) -> Result<Written, StoreError> {

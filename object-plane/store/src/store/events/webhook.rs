@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 
 use super::deliver::Deliverer;
 use super::entry::position;
-use super::message;
+use super::{Events, message};
 use crate::store::Store;
 
 /// The number of undelivered events at which changes are refused, unless the webhook sets another.
@@ -123,10 +123,11 @@ impl Store {
             running.push((webhook, task.abort_handle()));
         }
     }
+}
 
-    #[doc(hidden)]
-    pub fn webhook(&self, name: &str) -> Option<Arc<Webhook>> {
-        let running = self.events.webhooks.get()?.running.lock();
+impl Events {
+    pub(super) fn webhook(&self, name: &str) -> Option<Arc<Webhook>> {
+        let running = self.webhooks.get()?.running.lock();
         running.iter().map(|(webhook, _)| webhook).find(|webhook| webhook.name == name).cloned()
     }
 }

@@ -19,7 +19,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
+use super::Moves;
 use super::location::IdMask;
+use crate::boxed;
 use crate::store::download::Piece;
 use crate::store::{Store, StoreError, garbage};
 
@@ -124,19 +126,19 @@ fn blocks_of(extents: Vec<Extent>) -> Box<dyn Iterator<Item = (Extent, u32)> + S
     Box::new(extents.into_iter().flat_map(|extent| (0..extent.blocks()).map(move |block| (extent, block))))
 }
 
-impl Store {
+impl Moves {
     /// Returns once every device of every block has stored its part, and has returned the same bytes.
     pub(super) async fn copy_blocks(
-        self: &Arc<Self>,
+        &self,
         source: Source<'_>,
         to: PolicyIndex,
         throttle: &Throttle,
     ) -> Result<CopiedBlocks, StoreError> {
         // The first ID gets the mark of checksums. So do the others, unless an earlier release has chosen them.
         let first = source.extents.first().map_or(DataId([0; 16]), |extent| extent.data);
-        let new_id = DataId(self.random_id()).with_checksums();
+        let new_id = DataId(self.store.random_id()).with_checksums();
         let mut copy = CopiedBlocks {
-            store: self.clone(),
+            store: self.store.clone(),
             policy: to,
             mask: IdMask(IdMask(first.0).id(new_id).0),
             since: Instant::now(),
@@ -173,6 +175,7 @@ impl Store {
         Ok(copy)
     }
 
+    #[boxed]
     async fn copy_block(
         &self,
         source: &Source<'_>,
@@ -182,32 +185,33 @@ impl Store {
     ) -> Result<Content, StoreError> {
         let len = piece.block_len;
         let block = piece.block;
-        let _memory = self.moves.memory.acquire_many(len as u32).await;
+        let _memory = self.store.moves.memory.acquire_many(len as u32).await;
         let (content, state) = self.read_source(source, piece).await?;
         if content.len() != len {
             return Err(StoreError::Corrupt(format!("block {block} has {} of {len} bytes", content.len())));
         }
 
-        self.by_newest_map(|| async {
-            let key = self.map().block(to, data, block)?;
-            let (writes, checksums) = self.writes_of(owner, key, content.clone()).await?;
-            let stores: Vec<_> = writes
-                .iter()
-                .map(|(replica, write)| self.store_verified(replica, write, checksums.as_ref()))
-                .collect();
-            join_all(stores).await.into_iter().collect::<Result<(), StoreError>>()
-        })
-        .await?;
+        self.store
+            .by_newest_map(|| async {
+                let key = self.store.map().block(to, data, block)?;
+                let (writes, checksums) = self.writes_of(owner, key, content.clone()).await?;
+                let stores: Vec<_> = writes
+                    .iter()
+                    .map(|(replica, write)| self.store_verified(replica, write, checksums.as_ref()))
+                    .collect();
+                join_all(stores).await.into_iter().collect::<Result<(), StoreError>>()
+            })
+            .await?;
         Ok(state)
     }
 
     /// Reads a whole block. Unlike a download, it hashes the fragments, because the copy outlives them.
     async fn read_source(&self, source: &Source<'_>, piece: Piece) -> Result<(Bytes, Content), StoreError> {
         let read = || async {
-            let key = self.map().block(source.policy, piece.data, piece.block)?;
-            let Some(fragments) = self.fragments(source.record, key, piece.block_len)? else {
+            let key = self.store.map().block(source.policy, piece.data, piece.block)?;
+            let Some(fragments) = self.store.fragments(source.record, key, piece.block_len)? else {
                 return Ok((
-                    self.read_copy(source.record, key, piece.range.clone()).await?,
+                    self.store.read_copy(source.record, key, piece.range.clone()).await?,
                     Content::Verified,
                 ));
             };
@@ -216,7 +220,7 @@ impl Store {
                 None => Ok((fragments.read(piece.range.clone()).await?, Content::Unverified)),
             }
         };
-        self.by_newest_map(read).await.map_err(|error| error.about(source.record))
+        self.store.by_newest_map(read).await.map_err(|error| error.about(source.record))
     }
 
     /// What each primary of a block must store, and the checksums that go with fragments.
@@ -226,16 +230,16 @@ impl Store {
         key: BlockKey,
         content: Bytes,
     ) -> Result<(Vec<(Replica, BlockWrite)>, Option<BlockChecksums>), StoreError> {
-        if let Some(fragments) = self.fragments(owner, key, content.len())? {
+        if let Some(fragments) = self.store.fragments(owner, key, content.len())? {
             fragments.require_devices()?;
-            let writes = fragments.encode(owner.clone(), content, &self.encoders).await?;
+            let writes = fragments.encode(owner.clone(), content, &self.store.encoders).await?;
             let checksums = fragments.checksums_of(&writes);
             return Ok((fragments.replicas.into_iter().zip(writes).collect(), Some(checksums)));
         }
 
         let digest = *blake3::hash(&content).as_bytes();
         let write = BlockWrite { key, owner: owner.clone(), digest, data: vec![content] };
-        let replicas = self.map().block_replicas(key.policy, key.place)?;
+        let replicas = self.store.map().block_replicas(key.policy, key.place)?;
         Ok((replicas.into_iter().map(|replica| (replica, write.clone())).collect(), None))
     }
 
@@ -261,7 +265,7 @@ impl Store {
             NodeError::OldMap | NodeError::Full => error.into(),
             // Not `Corrupt`, because the object is intact.
             error => {
-                let map = self.map();
+                let map = self.store.map();
                 let device = map.device_name(Tree::Blocks(write.key.policy), replica).unwrap_or("?");
                 let node = map.node_name(replica).unwrap_or("?");
                 StoreError::Unavailable(format!(

@@ -2,19 +2,18 @@
 //!
 //! The copy gets checksums of its own and the source is deleted, so wrong bytes would become permanent.
 
-use std::sync::Arc;
-
 use futures_util::TryStreamExt;
 use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex};
 
+use super::Moves;
 use crate::store::encryption::is_encrypted;
 use crate::store::transfer::own_digest;
-use crate::store::{KeyError, Store, StoreError};
+use crate::store::{KeyError, StoreError};
 
-impl Store {
+impl Moves {
     /// Reads the blocks that `copy` names, and fails if the content is wrong. An object without a usable digest passes.
     pub(super) async fn check_digest(
-        self: &Arc<Self>,
+        &self,
         (path, policy): (&ObjectPath, PolicyIndex),
         copy: ObjectRecord,
     ) -> Result<(), StoreError> {
@@ -26,7 +25,7 @@ impl Store {
             return Ok(());
         }
 
-        let mut object = self.opened(path, policy, copy, None);
+        let mut object = self.store.opened(path, policy, copy, None);
         match object.unlock(None).await {
             // Only the client has the key of SSE-C.
             Err(KeyError::CustomerKeyMissing) => return Ok(()),

@@ -3,17 +3,16 @@
 //! The record decides the bucket's policy. The bucket's header follows it, so that writes need not read it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use kodiak_storage_api::{
-    Directory, Entry, ListQuery, ObjectPath, ObjectRecord, PolicyIndex, Protection, Timestamp,
-};
+use kodiak_storage_api::{Directory, Entry, ListQuery, ObjectPath, PolicyIndex, Protection, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use super::Moves;
 use super::location::{DATA_POLICY, DataLocation, Stored, data_policy};
 use super::report::{Amount, MoveReport};
+use crate::boxed;
 use crate::store::transfer::is_importing;
-use crate::store::{NewObject, Precondition, Store, StoreError};
+use crate::store::{NewObject, Precondition, StoreError};
 
 const ACCOUNT: &str = "\0moves";
 const CONTAINER: &str = "buckets";
@@ -117,30 +116,26 @@ pub(super) fn names(bucket: &str) -> (&str, &str) {
     bucket.split_once('/').unwrap_or_default()
 }
 
-impl Store {
-    /// Makes `to` the policy of a bucket, and moves its objects there in the background, at `rate` bytes a second. It
-    /// replaces a move to another policy. One to the same policy only gets the new rate.
-    ///
-    /// # Errors
-    /// Also while the bucket's records have too few replicas to survive what `to` does.
-    pub async fn start_move(
-        self: &Arc<Self>,
+impl Moves {
+    /// See [`Store::start_move`].
+    pub(super) async fn start_move(
+        &self,
         account: &str,
         bucket: &str,
         to: PolicyIndex,
         rate: Option<u64>,
     ) -> Result<MoveReport, StoreError> {
-        let bucket = self.container_record(account, bucket).await?;
+        let bucket = self.store.container_record(account, bucket).await?;
         self.check_move(&bucket, to).await?;
         self.require_record_replicas(&bucket, to)?;
-        let begun = self.clock.now();
+        let begun = self.store.clock.now();
         // A store with one policy has nothing to move, and its workers do not look for moves.
-        if self.map().policies().count() == 1 && data_policy(&bucket) == to {
+        if self.store.map().policies().count() == 1 && data_policy(&bucket) == to {
             let finished = State { rate, is_finished: true, ..State::new(&bucket, to, begun) };
             return self.describe_move(&bucket, &finished).await;
         }
 
-        self.create_hidden(ACCOUNT, CONTAINER, POLICY).await?;
+        self.store.create_hidden(ACCOUNT, CONTAINER, POLICY).await?;
         let start = |old: Option<State>| {
             let running = old.filter(|old| old.is_of(&bucket) && !old.is_finished);
             if let Some(same) = running.clone().filter(|running| running.to == to) {
@@ -155,7 +150,7 @@ impl Store {
         let state = self.update_move(&bucket.name, start).await?.ok_or_else(StoreError::lost_race)?;
 
         self.switch_policy(&bucket.name, &state).await?;
-        self.moves.started.notify_one();
+        self.store.moves.started.notify_one();
         self.describe_move(&bucket, &state).await
     }
 
@@ -165,11 +160,11 @@ impl Store {
         if is_importing(bucket) {
             return Err(StoreError::Refused("The bucket is being imported. Finish the import first.".into()));
         }
-        self.require_moves().await
+        self.store.require_moves().await
     }
 
     fn require_record_replicas(&self, bucket: &Directory, to: PolicyIndex) -> Result<(), StoreError> {
-        let map = self.current_map();
+        let map = self.store.current_map();
         let needed = map.equivalent_replicas(to)?;
         let counts = [
             map.record_replicas(bucket.policy)?,
@@ -188,9 +183,8 @@ impl Store {
     }
 
     /// Whether an object with a class of its own survives less than the policy `to` promises.
-    #[doc(hidden)]
     pub fn is_weaker(&self, class: PolicyIndex, to: PolicyIndex) -> bool {
-        self.map().equivalent_replicas(class).ok() < self.map().equivalent_replicas(to).ok()
+        self.store.map().equivalent_replicas(class).ok() < self.store.map().equivalent_replicas(to).ok()
     }
 
     /// The policy that an object must leave when its bucket moves to `to`.
@@ -203,23 +197,23 @@ impl Store {
         if let Some(class) = object.location.class {
             return self.is_weaker(class, to).then_some(class);
         }
-        let current =
-            object.location.policy.or_else(|| self.has_blocks(bucket, object).then_some(bucket.policy))?;
+        let current = object
+            .location
+            .policy
+            .or_else(|| self.store.has_blocks(bucket, object).then_some(bucket.policy))?;
         (current != to).then_some(current)
     }
 
     /// Sets the bucket's header, and records that every node follows it.
-    pub(super) async fn switch_policy(
-        self: &Arc<Self>,
-        bucket: &str,
-        state: &State,
-    ) -> Result<(), StoreError> {
+    pub(super) async fn switch_policy(&self, bucket: &str, state: &State) -> Result<(), StoreError> {
         if state.is_switched {
             return Ok(());
         }
         let (account, name) = names(bucket);
-        self.update_container(account, name, vec![(DATA_POLICY.into(), state.to.0.to_string())]).await?;
-        self.show_container(account, name).await?;
+        self.store
+            .update_container(account, name, vec![(DATA_POLICY.into(), state.to.0.to_string())])
+            .await?;
+        self.store.show_container(account, name).await?;
 
         let note = |current: Option<State>| {
             let mut current = current?;
@@ -233,27 +227,14 @@ impl Store {
         self.update_move(bucket, note).await.map(drop)
     }
 
-    /// Call it after the commit of an object and before the response. If the bucket's policy has changed since the
-    /// write began, its move may have passed the object already.
-    #[doc(hidden)]
-    pub async fn recheck_written(
-        self: &Arc<Self>,
-        path: &ObjectPath,
-        record: &ObjectRecord,
-    ) -> Result<(), StoreError> {
-        if record.owned_extents().is_empty() || self.map().policies().count() == 1 {
-            return Ok(());
-        }
-        Box::pin(self.recheck_location(path, DataLocation::of(&record.listing))).await
-    }
-
+    #[boxed]
     pub(super) async fn recheck_location(
-        self: &Arc<Self>,
+        &self,
         path: &ObjectPath,
         location: DataLocation,
     ) -> Result<(), StoreError> {
         let recheck = async {
-            let Some(bucket) = self.find_bucket(path.account(), path.container()).await? else {
+            let Some(bucket) = self.store.find_bucket(path.account(), path.container()).await? else {
                 return Ok(());
             };
             let from = location.blocks(bucket.policy);
@@ -262,7 +243,7 @@ impl Store {
                 return Ok(());
             }
 
-            let begun = self.clock.now();
+            let begun = self.store.clock.now();
             let reopen = |old: Option<State>| {
                 let old = old.filter(|old| old.is_of(&bucket));
                 let mut state = old.unwrap_or_else(|| State::new(&bucket, to, begun));
@@ -271,7 +252,7 @@ impl Store {
                 Some(state)
             };
             self.update_move(&bucket.name, reopen).await?;
-            self.moves.started.notify_one();
+            self.store.moves.started.notify_one();
             Ok(())
         };
         // The object is stored, so no error may tell the client that nothing has happened.
@@ -279,8 +260,9 @@ impl Store {
     }
 
     /// The state of a bucket's last move, and the time of its record.
+    #[boxed]
     pub(super) async fn read_move(&self, bucket: &str) -> Result<Option<(State, Timestamp)>, StoreError> {
-        let record = match self.head(&path(bucket), POLICY).await {
+        let record = match self.store.head(&path(bucket), POLICY).await {
             Err(StoreError::NoObject) => return Ok(None),
             record => record?,
         };
@@ -291,7 +273,7 @@ impl Store {
 
     /// Stores what `change` makes of the state, and returns that. Nothing changes if it returns `None`.
     pub(super) async fn update_move(
-        self: &Arc<Self>,
+        &self,
         bucket: &str,
         change: impl Fn(Option<State>) -> Option<State>,
     ) -> Result<Option<State>, StoreError> {
@@ -308,8 +290,12 @@ impl Store {
                 serde_json::to_string(&state).map_err(|error| StoreError::Refused(error.to_string()))?;
             object.headers.push((STATE.into(), json));
             object.listing.extend(state.is_finished.then(|| (FINISHED.into(), "true".into())));
-            let staged = self.upload(path(bucket), POLICY, false).finish().await?;
-            match self.commit(staged, object, written.map_or(Precondition::Absent, Precondition::Is)).await {
+            let staged = self.store.upload(path(bucket), POLICY, false).finish().await?;
+            match self
+                .store
+                .commit(staged, object, written.map_or(Precondition::Absent, Precondition::Is))
+                .await
+            {
                 Err(StoreError::PreconditionFailed) => {}
                 committed => return committed.map(|_| Some(state)),
             }
@@ -318,12 +304,8 @@ impl Store {
     }
 
     /// Removes the record of a move, unless it has changed since `written`.
-    pub(super) async fn remove_move(
-        self: &Arc<Self>,
-        bucket: &str,
-        written: Timestamp,
-    ) -> Result<(), StoreError> {
-        match self.delete_object(&path(bucket), POLICY, Precondition::Is(written)).await {
+    pub(super) async fn remove_move(&self, bucket: &str, written: Timestamp) -> Result<(), StoreError> {
+        match self.store.delete_object(&path(bucket), POLICY, Precondition::Is(written)).await {
             Err(StoreError::PreconditionFailed | StoreError::NoObject) => Ok(()),
             removed => removed.map(drop),
         }
@@ -331,12 +313,12 @@ impl Store {
 
     pub(super) async fn list_moves(&self) -> Result<Vec<Listed>, StoreError> {
         let mut moves = Vec::new();
-        if self.map().policies().count() == 1 {
+        if self.store.map().policies().count() == 1 {
             return Ok(moves);
         }
         let mut query = ListQuery { limit: PAGE, ..ListQuery::default() };
         loop {
-            let page = match self.list_stored(ACCOUNT, CONTAINER, query.clone()).await {
+            let page = match self.store.list_stored(ACCOUNT, CONTAINER, query.clone()).await {
                 Err(StoreError::NoContainer) => return Ok(moves),
                 page => page?,
             };

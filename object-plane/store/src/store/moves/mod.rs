@@ -5,6 +5,7 @@
 
 mod copy;
 mod digest;
+mod entry;
 mod job;
 mod location;
 mod object;
@@ -13,6 +14,7 @@ mod report;
 mod tests;
 mod worker;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -36,8 +38,14 @@ const DEFAULT_RATE: u64 = 64 << 20;
 /// A failed scan is repeated after an hour, so an older failure was not repeated, or is another node's by now.
 const FAILURE_REPORTED: Duration = Duration::from_secs(2 * 3600);
 
+/// Moves objects and buckets. [`Store::moves`] returns it.
+#[derive(Clone)]
+pub struct Moves {
+    store: Arc<Store>,
+}
+
 /// What the moves of one process share.
-pub(super) struct Moves {
+pub(super) struct Shared {
     /// One permit for each byte.
     memory: Semaphore,
     /// Bytes a second, for transitions and for bucket moves without a rate of their own.
@@ -54,9 +62,9 @@ struct FailedTransition {
     at: Instant,
 }
 
-impl Default for Moves {
-    fn default() -> Moves {
-        Moves {
+impl Default for Shared {
+    fn default() -> Shared {
+        Shared {
             memory: Semaphore::new(budget::scaled(MEMORY).max(BLOCK_SIZE)),
             rate: AtomicU64::new(DEFAULT_RATE),
             started: Notify::new(),
@@ -65,27 +73,25 @@ impl Default for Moves {
     }
 }
 
-impl Store {
-    #[doc(hidden)]
-    pub fn default_move_rate(&self) -> u64 {
-        self.moves.rate.load(Ordering::Relaxed)
-    }
-
-    /// The bucket, as `ACCOUNT/BUCKET`, and the error of the last lifecycle transition that failed on this node.
-    pub fn failed_transition(&self) -> Option<(String, String)> {
-        let failed = self.moves.failed_transition.lock();
+impl Shared {
+    fn failed_transition(&self) -> Option<(String, String)> {
+        let failed = self.failed_transition.lock();
         let recent = failed.as_ref().filter(|failed| failed.at.elapsed() < FAILURE_REPORTED)?;
         Some((recent.bucket.clone(), recent.error.clone()))
     }
+}
 
-    #[doc(hidden)]
-    pub fn note_failed_transition(&self, bucket: &str, error: String) {
-        let failed = FailedTransition { bucket: bucket.to_owned(), error, at: Instant::now() };
-        *self.moves.failed_transition.lock() = Some(failed);
+impl Moves {
+    pub fn default_move_rate(&self) -> u64 {
+        self.store.moves.rate.load(Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
+    pub fn note_failed_transition(&self, bucket: &str, error: String) {
+        let failed = FailedTransition { bucket: bucket.to_owned(), error, at: Instant::now() };
+        *self.store.moves.failed_transition.lock() = Some(failed);
+    }
+
     pub fn forget_failed_transition(&self, bucket: &str) {
-        self.moves.failed_transition.lock().take_if(|failed| failed.bucket == bucket);
+        self.store.moves.failed_transition.lock().take_if(|failed| failed.bucket == bucket);
     }
 }

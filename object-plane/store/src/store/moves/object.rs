@@ -2,15 +2,15 @@
 //!
 //! The replicas that replace the record queue the old blocks for deletion, as after an overwrite.
 
-use std::sync::Arc;
-
 use kodiak_storage_api::{
     Layout, Mode, ObjectPath, ObjectRecord, Pending, PolicyIndex, StoredVersion, Timestamp, Version,
     VersionId,
 };
 
+use super::Moves;
 use super::copy::{CopiedBlocks, Source, Throttle};
 use super::location::{DataLocation, restore_listed_time};
+use crate::boxed;
 use crate::store::commit::written_at;
 use crate::store::encryption::is_encrypted;
 use crate::store::register::{Draft, Register};
@@ -100,6 +100,7 @@ impl Relocation {
     }
 
     /// Fails with [`StoreError::PreconditionFailed`] if the record no longer has the content that was copied.
+    #[boxed]
     pub(in crate::store) async fn swap(&self, store: &Store) -> Result<(), StoreError> {
         let _lock = store.locks.lock(store.map().object(&self.path, self.policy)?.hash).await;
         let register = Register::of(store, &self.path, self.policy)?;
@@ -107,22 +108,18 @@ impl Relocation {
     }
 }
 
-impl Store {
-    /// Gives a version the storage class `to`, as a lifecycle transition does. `None` means the current version.
-    /// Returns false if it is there already, is gone, or has changed meanwhile.
-    ///
-    /// # Errors
-    /// Also unless every device that gets a block has stored it.
-    pub async fn move_object(
-        self: &Arc<Self>,
+impl Moves {
+    /// See [`Store::move_object`].
+    pub(super) async fn move_object(
+        &self,
         path: &ObjectPath,
         version: Option<VersionId>,
         to: PolicyIndex,
     ) -> Result<bool, StoreError> {
-        let bucket = self.container_record(path.account(), path.container()).await?;
+        let bucket = self.store.container_record(path.account(), path.container()).await?;
         let which = version.map_or(WhichVersion::Current, WhichVersion::Id);
         let choose = |record: &ObjectRecord| {
-            let current = self.object_policy(&bucket, super::Stored::of_record(record));
+            let current = self.store.object_policy(&bucket, super::Stored::of_record(record));
             (current != to).then_some(Target::Class(to))
         };
         let outcome =
@@ -131,13 +128,12 @@ impl Store {
     }
 
     /// Fails unless the records of one policy can name blocks in the other.
-    #[doc(hidden)]
     pub fn require_strict(&self, record: PolicyIndex, blocks: PolicyIndex) -> Result<(), StoreError> {
         for policy in [record, blocks] {
-            if self.map().mode(policy)? == Mode::Available {
+            if self.store.map().mode(policy)? == Mode::Available {
                 return Err(StoreError::Refused(format!(
                     "The policy {} has the mode `available`. Objects move only between `strict` policies.",
-                    self.policies().name(policy)
+                    self.store.policies().name(policy)
                 )));
             }
         }
@@ -145,16 +141,15 @@ impl Store {
     }
 
     /// Moves a version to where `choose` says, which sees its current record.
-    #[doc(hidden)]
     pub async fn move_version(
-        self: &Arc<Self>,
+        &self,
         (path, policy): (&ObjectPath, PolicyIndex),
         which: WhichVersion,
         choose: impl Fn(&ObjectRecord) -> Option<Target>,
         throttle: &Throttle,
     ) -> Result<Outcome, StoreError> {
         // While it is open, its blocks stay even if a client deletes it.
-        let object = match self.open_which(path, policy, which).await {
+        let object = match self.store.open_which(path, policy, which).await {
             Err(StoreError::NoObject) => return Ok(Outcome::Unneeded),
             opened => opened?,
         };
@@ -162,23 +157,23 @@ impl Store {
         let is_movable = !is_delete_marker(&source) && !is_stub(&source);
         let Some(target) = choose(&source).filter(|_| is_movable) else { return Ok(Outcome::Unneeded) };
         self.require_strict(policy, target.policy())?;
-        self.require_moves().await?;
+        self.store.require_moves().await?;
 
         let _turn = throttle.admit(source.size).await?;
         let id = object.version();
         let record_path = id.map_or_else(|| path.clone(), |id| version_path(path, id));
-        let relocation = Box::pin(self.copy_version((record_path, policy), source, target, throttle)).await?;
+        let relocation = self.copy_version((record_path, policy), source, target, throttle).await?;
         drop(object);
 
-        let store = self.clone();
+        let store = self.store.clone();
         let path = path.clone();
-        let commit = self.finish_even_if_dropped(async move {
+        let commit = self.store.finish_even_if_dropped(async move {
             match id {
                 Some(id) => store.relocate_version(&path, policy, id, &relocation).await?,
                 None => relocation.swap(&store).await?,
             }
             // The bucket may have been moved again during the copy.
-            store.recheck_location(&path, relocation.location).await
+            store.moves().recheck_location(&path, relocation.location).await
         });
         match commit.await {
             Ok(()) => Ok(Outcome::Moved),
@@ -187,8 +182,9 @@ impl Store {
         }
     }
 
+    #[boxed]
     async fn copy_version(
-        self: &Arc<Self>,
+        &self,
         (path, policy): (ObjectPath, PolicyIndex),
         source: ObjectRecord,
         target: Target,

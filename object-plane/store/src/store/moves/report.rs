@@ -1,14 +1,14 @@
 //! What a bucket's move would do, and how far it has come.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use kodiak_storage_api::{Directory, PolicyIndex};
 use serde::{Deserialize, Serialize};
 
+use super::Moves;
 use super::job::{Position, State, names};
 use super::location::{Stored, data_policy};
-use crate::store::{Store, StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow, Versioning};
+use crate::store::{StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow, Versioning};
 
 const PAGE: usize = 1000;
 /// The pages that one request for a plan lists.
@@ -25,7 +25,6 @@ pub struct Amount {
 }
 
 impl Amount {
-    #[doc(hidden)]
     pub fn add(&mut self, other: Amount) {
         self.objects += other.objects;
         self.bytes += other.bytes;
@@ -110,7 +109,7 @@ impl Position {
     }
 }
 
-impl Store {
+impl Moves {
     /// A page of a bucket's versions, and whether more follow.
     pub(super) async fn versions_to_move(
         &self,
@@ -119,10 +118,10 @@ impl Store {
     ) -> Result<(Vec<VersionRow>, bool), StoreError> {
         // Versioning may have been enabled since the move began.
         let (account, name) = names(&bucket.name);
-        let versioning = Versioning::of(&*self.container_record(account, name).await?);
+        let versioning = Versioning::of(&*self.store.container_record(account, name).await?);
         let query =
             VersionQuery { marker: after.map(Position::marker), limit: PAGE, ..VersionQuery::default() };
-        let page = self.list_own_versions((account, name), versioning, &query).await?;
+        let page = self.store.list_own_versions((account, name), versioning, &query).await?;
 
         let version = |entry| match entry {
             VersionEntry::Version(version) => Some(version),
@@ -132,7 +131,6 @@ impl Store {
     }
 
     /// Lists a part of a bucket, and changes nothing. `after` is the `next` of the previous part.
-    #[doc(hidden)]
     pub async fn plan_move(
         &self,
         bucket: &Directory,
@@ -142,7 +140,7 @@ impl Store {
         self.check_move(bucket, to).await?;
         let invalid = |_| StoreError::Refused("The position is not one that a plan has returned.".into());
         let mut position: Option<Position> = after.map(serde_json::from_str).transpose().map_err(invalid)?;
-        let policies = self.policies();
+        let policies = self.store.policies();
         let (account, name) = names(&bucket.name);
         let mut plan = MovePlan {
             account: account.to_owned(),
@@ -173,21 +171,21 @@ impl Store {
         Ok(plan)
     }
 
-    /// The last move of a bucket. A finished one is reported for a day.
-    pub async fn move_report(
-        self: &Arc<Self>,
+    /// See [`Store::move_report`].
+    pub(super) async fn move_report(
+        &self,
         account: &str,
         bucket: &str,
     ) -> Result<Option<MoveReport>, StoreError> {
-        let Some(bucket) = self.find_bucket(account, bucket).await? else { return Ok(None) };
+        let Some(bucket) = self.store.find_bucket(account, bucket).await? else { return Ok(None) };
         match self.read_move(&bucket.name).await?.filter(|(state, _)| state.is_of(&bucket)) {
             Some((state, _)) => self.describe_move(&bucket, &state).await.map(Some),
             None => Ok(None),
         }
     }
 
-    /// The moves of all buckets that have not finished.
-    pub async fn unfinished_moves(self: &Arc<Self>) -> Result<Vec<MoveReport>, StoreError> {
+    /// See [`Store::unfinished_moves`].
+    pub(super) async fn unfinished_moves(&self) -> Result<Vec<MoveReport>, StoreError> {
         let mut reports = Vec::new();
         for listed in self.list_moves().await?.into_iter().filter(|listed| !listed.is_finished) {
             let (account, bucket) = names(&listed.bucket);
@@ -202,10 +200,10 @@ impl Store {
         state: &State,
     ) -> Result<MoveReport, StoreError> {
         let (account, name) = names(&bucket.name);
-        let info = self.container(account, name).await?;
-        let total_bytes = info.stats.bytes + self.version_bytes(&info).await?;
+        let info = self.store.container(account, name).await?;
+        let total_bytes = info.stats.bytes + self.store.version_bytes(&info).await?;
 
-        let policies = self.policies();
+        let policies = self.store.policies();
         let progress = &state.progress;
         Ok(MoveReport {
             account: account.to_owned(),

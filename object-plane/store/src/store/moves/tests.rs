@@ -186,9 +186,10 @@ async fn a_copy_keeps_the_edits_and_loses_to_the_writes_that_overtake_it() {
         }
         let object = path("o");
         let slow = Throttle::new(BLOCK_SIZE as u64);
+        let moves = site.store().moves();
         let to = |policy| {
             let choose = move |_: &ObjectRecord| Some(Target::Class(policy));
-            site.store().move_version((&object, POLICY), WhichVersion::Current, choose, &slow)
+            moves.move_version((&object, POLICY), WhichVersion::Current, choose, &slow)
         };
         let during_the_copy = || tokio::time::sleep(Duration::from_millis(500));
         site.put("o", content(1, SIZE)).await;

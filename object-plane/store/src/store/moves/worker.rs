@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::Moves;
 use super::copy::Throttle;
 use super::job::{Listed, Pass, Position, Progress, State, names};
 use super::location::Stored;
@@ -39,12 +40,11 @@ const AFTER_FAILURE: Duration = Duration::from_millis(200);
 /// The pause after a pass with failures doubles from the first value up to the second.
 const RETRY: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(60)];
 
-impl Store {
-    /// Runs this node's share of the bucket moves until `stop` changes. `rate` limits the bytes a second of lifecycle
-    /// transitions, and of each move that has no rate of its own.
-    pub fn run_moves(self: &Arc<Self>, rate: u64, stop: &watch::Receiver<bool>) {
-        self.moves.rate.store(rate, Ordering::Relaxed);
-        let store = self.clone();
+impl Moves {
+    /// See [`Store::run_moves`].
+    pub(super) fn run_moves(&self, rate: u64, stop: &watch::Receiver<bool>) {
+        self.store.moves.rate.store(rate, Ordering::Relaxed);
+        let store = self.store.clone();
         let mut stop = stop.clone();
         tokio::spawn(async move {
             tokio::select! {
@@ -60,7 +60,7 @@ async fn discover(store: &Arc<Store>) {
     // Dropping a set ends its task.
     let mut running: BTreeMap<String, JoinSet<()>> = BTreeMap::new();
     loop {
-        if let Ok(moves) = store.list_moves().await {
+        if let Ok(moves) = store.moves().list_moves().await {
             let mut before = std::mem::take(&mut running);
             for listed in moves.into_iter().filter(|listed| store.scans(&listed.bucket)) {
                 if listed.is_finished {
@@ -83,8 +83,10 @@ async fn retire(store: &Arc<Store>, listed: &Listed) {
         return;
     }
     // After a failure, the next search tries again.
-    if let Ok(Some((State { is_finished: true, .. }, written))) = store.read_move(&listed.bucket).await {
-        let _ = store.remove_move(&listed.bucket, written).await;
+    if let Ok(Some((State { is_finished: true, .. }, written))) =
+        store.moves().read_move(&listed.bucket).await
+    {
+        let _ = store.moves().remove_move(&listed.bucket, written).await;
     }
 }
 
@@ -106,7 +108,7 @@ async fn run(store: Arc<Store>, bucket: String) {
                 state.progress.error = Some(error.to_string());
                 Some(state)
             };
-            let _ = store.update_move(&bucket, note).await;
+            let _ = store.moves().update_move(&bucket, note).await;
         }
 
         match next {
@@ -122,22 +124,23 @@ async fn run(store: Arc<Store>, bucket: String) {
 
 /// Works until the end of a pass, or until a command changes the move.
 async fn step(store: &Arc<Store>, name: &str) -> Result<Next, StoreError> {
-    let Some((state, written)) = store.read_move(name).await?.filter(|(state, _)| !state.is_finished) else {
+    let Some((state, written)) = store.moves().read_move(name).await?.filter(|(state, _)| !state.is_finished)
+    else {
         return Ok(Next::End);
     };
     let (account, container) = names(name);
     let Some(bucket) = store.find_bucket(account, container).await?.filter(|bucket| state.is_of(bucket))
     else {
-        return store.remove_move(name, written).await.map(|()| Next::End);
+        return store.moves().remove_move(name, written).await.map(|()| Next::End);
     };
     if !state.is_switched {
-        return store.switch_policy(name, &state).await.map(|()| Next::Continue);
+        return store.moves().switch_policy(name, &state).await.map(|()| Next::Continue);
     }
 
     let worker = Worker {
         store,
         bucket: &bucket,
-        throttle: Throttle::new(state.rate.unwrap_or_else(|| store.default_move_rate())),
+        throttle: Throttle::new(state.rate.unwrap_or_else(|| store.moves().default_move_rate())),
         progress: Mutex::new(state.progress.clone()),
         state,
     };
@@ -169,7 +172,8 @@ impl Worker<'_> {
     async fn finish_pass(&self) -> Result<(), StoreError> {
         loop {
             let position = self.progress.lock().pass.position.clone();
-            let (versions, has_more) = self.store.versions_to_move(self.bucket, position.as_ref()).await?;
+            let (versions, has_more) =
+                self.store.moves().versions_to_move(self.bucket, position.as_ref()).await?;
             self.throttle.take(ENTRY_BYTES * versions.len(), 0).await;
 
             let visits: Vec<_> = versions.into_iter().map(|version| self.visit(version)).collect();
@@ -188,7 +192,8 @@ impl Worker<'_> {
         let listed = Stored::of_row(&version.row);
         let mut visit =
             Visit { position: Position::of(&version), bytes: listed.size, result: Ok(Outcome::Unneeded) };
-        let is_listed_elsewhere = self.store.policy_to_leave(self.bucket, listed, self.state.to).is_some();
+        let is_listed_elsewhere =
+            self.store.moves().policy_to_leave(self.bucket, listed, self.state.to).is_some();
         // A failed move can leave a listing entry that no majority's record agrees with, even for an inline object.
         let is_verified = self.state.progress.pass.number > 0;
         if version.marker || !is_listed_elsewhere && !is_verified {
@@ -200,7 +205,8 @@ impl Worker<'_> {
         let path = ObjectPath::new(account, container, &version.row.name);
         let which = version.id.map_or(WhichVersion::Null, WhichVersion::Id);
         let choose = |record: &ObjectRecord| self.target(record);
-        let moved = self.store.move_version((&path, self.bucket.policy), which, choose, &self.throttle);
+        let moves = self.store.moves();
+        let moved = moves.move_version((&path, self.bucket.policy), which, choose, &self.throttle);
         let moved = Box::pin(moved).await;
         if moved.is_err() {
             sleep(AFTER_FAILURE).await;
@@ -213,8 +219,11 @@ impl Worker<'_> {
         let stored = Stored::of_record(record);
         // A client that keeps choosing a weaker class would never let the move end.
         let has_new_class = stored.location.class.is_some() && written_at(record) > self.state.begun;
-        let from =
-            self.store.policy_to_leave(self.bucket, stored, self.state.to).filter(|_| !has_new_class)?;
+        let from = self
+            .store
+            .moves()
+            .policy_to_leave(self.bucket, stored, self.state.to)
+            .filter(|_| !has_new_class)?;
         self.progress.lock().from.insert(from);
         Some(Target::Bucket(self.state.to))
     }
@@ -251,7 +260,8 @@ impl Worker<'_> {
     async fn save_until_changed(&self) {
         loop {
             sleep(SAVE_EVERY).await;
-            match self.store.update_move(&self.bucket.name, |stored| self.with_progress(stored)).await {
+            match self.store.moves().update_move(&self.bucket.name, |stored| self.with_progress(stored)).await
+            {
                 Ok(Some(state)) if state.rate == self.state.rate => {}
                 Ok(_) => return,
                 Err(error) => {
@@ -277,7 +287,7 @@ impl Worker<'_> {
             Some(state)
         };
 
-        let state = self.store.update_move(&self.bucket.name, end).await?;
+        let state = self.store.moves().update_move(&self.bucket.name, end).await?;
         if let Some(State { is_finished: true, progress, .. }) = state {
             let Amount { objects, bytes } = progress.moved;
             tracing::info!(

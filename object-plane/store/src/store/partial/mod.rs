@@ -25,6 +25,7 @@ use tokio::time::{Instant, timeout};
 use super::download::Pieces;
 use super::upload::Blocks;
 use super::{SharedStore, StoreError};
+use crate::boxed;
 use crate::memory::Pool;
 
 /// The unit in which memory is granted. It divides the block size.
@@ -280,6 +281,7 @@ impl Partial {
         self.write_scratch(digest, bytes).await
     }
 
+    #[boxed]
     async fn write_scratch(&mut self, digest: [u8; 32], bytes: Bytes) -> Result<(), StoreError> {
         let mut blocks = Blocks::new(&self.store, self.policy);
         let extent = blocks.write_only(self.owner.clone(), digest, bytes).await?;
@@ -289,11 +291,12 @@ impl Partial {
     }
 
     /// Moves the scratch blocks, the pages and the tail into a block buffer.
+    #[boxed]
     async fn assemble(&mut self) -> Result<Gathered, StoreError> {
         let mut block = self.buffer().await?;
         for scratch in std::mem::take(&mut self.scratch) {
             for piece in Pieces::new(vec![scratch.extent], 0..scratch.extent.len) {
-                block.push(&Box::pin(self.store.read_piece(&self.owner, self.policy, piece)).await?);
+                block.push(&self.store.read_piece(&self.owner, self.policy, piece).await?);
             }
         }
         for pages in self.pages.drain(..) {

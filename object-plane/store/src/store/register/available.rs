@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::rounds::unanswered;
 use super::{ATTEMPTS, Draft, GRACE, Proposal, Register, has_blocks, timed, undecided};
+use crate::boxed;
 use crate::observe::record::Timer;
 use crate::store::{StoreError, quorum};
 
@@ -35,6 +36,7 @@ struct Spread {
 
 impl Register<'_> {
     /// As [`Register::write`]; the version's time is `time`, or that of its ballot.
+    #[boxed]
     pub(super) async fn write_available(
         &self,
         version: Version,
@@ -112,6 +114,7 @@ impl Register<'_> {
 
     /// The row of a version: at one of the container's own devices at least, and at a majority's number with
     /// those that stand in. These get the container's record first.
+    #[boxed]
     pub(super) async fn rows_available(&self, proposal: &Proposal) -> Result<(), NodeError> {
         let needed = quorum::majority(self.containers.len());
         let row = proposal.version.row(&self.path, self.key.policy, proposal.stamp.ballot);
@@ -168,6 +171,7 @@ impl Register<'_> {
     }
 
     /// The newest version that any device has that answers. That there is none, only the name's own can say.
+    #[boxed]
     pub(super) async fn read_available(&self, data: bool) -> Result<Option<StoredVersion>, StoreError> {
         let mut seats = self.seats.iter().enumerate();
         let ask = |(index, replica): (usize, &Replica)| {

@@ -219,7 +219,7 @@ impl<'s> Register<'s> {
         at: Option<Timestamp>,
     ) -> Result<Version, StoreError> {
         if self.available {
-            return Box::pin(self.write_available(version, inline, at, None)).await;
+            return self.write_available(version, inline, at, None).await;
         }
         let first = at.unwrap_or_else(|| self.store.clock.now());
         let proposal =
@@ -281,7 +281,7 @@ impl<'s> Register<'s> {
                     false => self.take_turn(&mut turn, attempt).await,
                 }
             }
-            match Box::pin(self.resolve(&proposal)).await? {
+            match self.resolve(&proposal).await? {
                 resolve::Fate::Done => return Ok(proposal.version),
                 resolve::Fate::Open(fence) => {
                     // Its blocks may have been queued for deletion where it was accepted and replaced.

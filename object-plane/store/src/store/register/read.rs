@@ -7,6 +7,7 @@ use kodiak_storage_api::{
 use super::full::ReadMode;
 use super::rounds::Round;
 use super::{ATTEMPTS, Draft, Proposal, Register};
+use crate::boxed;
 use crate::observe::record::Timer;
 use crate::store::{StoreError, Weakness, quorum};
 
@@ -43,7 +44,7 @@ impl Register<'_> {
     /// As [`Register::read`]. [`StoreError::OldMap`]: there is a newer map than that of this register.
     pub(super) async fn read_by_map(&self, data: bool) -> Result<Option<StoredVersion>, StoreError> {
         if self.available {
-            return Box::pin(self.read_available(data)).await;
+            return self.read_available(data).await;
         }
         if let [only] = self.replicas.as_slice() {
             return Ok(Timer::read(only).time(only.node.read_object(only.device, self.key, data)).await?);
@@ -62,7 +63,7 @@ impl Register<'_> {
             let newest = match self.intact(answers, ballot, data).await {
                 Ok(Some(newest)) => newest,
                 Ok(None) => continue,
-                Err(error @ StoreError::Corrupt(_)) => match Box::pin(self.pass_over(stamp, error)).await? {
+                Err(error @ StoreError::Corrupt(_)) => match self.pass_over(stamp, error).await? {
                     Some(before) => return Ok(Some(before)),
                     None => continue,
                 },
@@ -74,7 +75,7 @@ impl Register<'_> {
             let full = match self.with_bytes(newest.clone(), &holders).await {
                 Ok(Some(full)) => full,
                 Ok(None) => continue,
-                Err(error @ StoreError::Corrupt(_)) => match Box::pin(self.pass_over(stamp, error)).await? {
+                Err(error @ StoreError::Corrupt(_)) => match self.pass_over(stamp, error).await? {
                     Some(before) => return Ok(Some(before)),
                     None => continue,
                 },
@@ -213,6 +214,7 @@ impl Register<'_> {
     }
 
     /// Makes the listing show the newest version, if there is any. A client's object whose container is gone goes too.
+    #[boxed]
     pub(in crate::store) async fn show(&self) -> Result<(), StoreError> {
         let newest = self.read(false).await?;
         let known = newest.as_ref().map_or(Timestamp::ZERO, |newest| newest.stamp.ballot);

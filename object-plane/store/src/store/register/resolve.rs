@@ -6,6 +6,7 @@ use kodiak_storage_api::{Accepted, NodeError, Promise, Stamp, StoredVersion, Tim
 
 use super::rounds::{Promises, unanswered};
 use super::{ATTEMPTS, Draft, Proposal, Register, undecided};
+use crate::boxed;
 use crate::store::versions::is_version;
 use crate::store::{StoreError, quorum};
 
@@ -35,6 +36,7 @@ impl Register<'_> {
     ///
     /// A majority promises a new ballot first: so nobody can have the write accepted at an older one any
     /// more, and whoever had it accepted by a majority before is known to one of them.
+    #[boxed]
     pub(super) async fn resolve(&self, proposal: &Proposal) -> Result<Fate, StoreError> {
         for attempt in 0..ATTEMPTS {
             let ballot = self.store.clock.now();
@@ -110,6 +112,7 @@ impl Register<'_> {
 
     /// Where no replica has intact bytes of the newest version, which is `damaged`: if it never took effect, the one before
     /// it is made newer, and is the answer. None if something newer is there by now; `error` if nobody can tell.
+    #[boxed]
     pub(super) async fn pass_over(
         &self,
         damaged: Stamp,

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::rounds::Promises;
 use super::{NOTE_TIMEOUT, Register};
+use crate::boxed;
 use crate::store::{StoreError, quorum};
 
 /// What a compare-and-set must remember between its attempts.
@@ -35,6 +36,7 @@ impl Register<'_> {
         self.count_replies(replicas, note, NoteReply::Yes).await
     }
 
+    #[boxed]
     pub(super) async fn count_replies(&self, replicas: Vec<usize>, note: Note, wanted: NoteReply) -> usize {
         let mut replies = Vec::with_capacity(replicas.len());
         for index in replicas {

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 
 use super::super::error::worst;
 use super::{ATTEMPTS, GRACE, Proposal, Register};
+use crate::boxed;
 use crate::observe::record::Timer;
 use crate::store::{StoreError, Weakness, handoff, missing_record, pair, quorum};
 
@@ -397,6 +398,7 @@ impl Register<'_> {
 
     /// Asks every replica to promise a ballot, until a majority has; with `all`, the others are heard too.
     /// None if so many refuse that none has.
+    #[boxed]
     pub(super) async fn prepare(
         &self,
         ballot: Timestamp,

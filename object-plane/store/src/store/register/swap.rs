@@ -7,6 +7,7 @@ use super::read::PATIENCE;
 use super::resolve::Fate;
 use super::rounds::Promises;
 use super::{ATTEMPTS, Proposal, Register, Retries, has_blocks, in_doubt, timed, undecided};
+use crate::boxed;
 use crate::store::{StoreError, Weakness};
 
 /// What is to be written, given what is there.
@@ -106,6 +107,7 @@ impl Register<'_> {
         Ok(round.chosen())
     }
 
+    #[boxed]
     async fn swap_from(
         &self,
         seen: Option<Stamp>,
@@ -194,6 +196,7 @@ impl Register<'_> {
     }
 
     /// Finds out whether it was done, and if not, sees to it that it never will be.
+    #[boxed]
     async fn end_swap(
         &self,
         proposal: &Proposal,

@@ -10,6 +10,7 @@ use kodiak_storage_api::{
 
 use super::NULL;
 use super::journal::{KeyState, Step};
+use crate::boxed;
 use crate::store::locks::KeyGuard;
 use crate::store::register::{Register, Retries};
 use crate::store::transfer::{is_importing, refuse_on_replica};
@@ -158,7 +159,7 @@ impl Attempts<'_> {
         let mut key = self.store.read_key(self.path, self.policy, true).await?;
         self.store.clock.observe(key.stamp.unwrap_or_default().ballot.max(key.time()));
         if key.pending {
-            let applied = Box::pin(self.store.apply_steps(&key)).await;
+            let applied = self.store.apply_steps(&key).await;
             if applied == Err(StoreError::Full) && key.is_small_put() && self.store.folds.contains(self.path)
             {
                 return Box::pin(self.store.apply_queued_in_reserve(&key)).await;
@@ -185,7 +186,7 @@ impl Attempts<'_> {
                 }
                 let (plan, result) =
                     if renames.steps.is_empty() { (plan, Some(result)) } else { (renames, None) };
-                if Box::pin(self.swap(key, plan)).await? {
+                if self.swap(key, plan).await? {
                     return Ok(result);
                 }
             }
@@ -211,6 +212,7 @@ impl Attempts<'_> {
     }
 
     /// [`Attempts::commit`] for a plan that cannot fail. Returns whether it was committed.
+    #[boxed]
     pub(super) async fn commit_plan(&mut self, key: &KeyState, plan: Plan) -> Result<bool, StoreError> {
         self.commit::<(), StoreError>(key, Ok((plan, ()))).await.map(|committed| committed.is_some())
     }
@@ -240,6 +242,7 @@ impl Attempts<'_> {
         self.commit_plan(key, plan).await.map(|_| true)
     }
 
+    #[boxed]
     async fn swap(&mut self, key: &KeyState, mut plan: Plan) -> Result<bool, StoreError> {
         if !self.has_journal {
             return Box::pin(self.store.change_without_journal(key, plan, self.conflicts)).await;

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use kodiak_storage_api::{DirectoryInfo, Entry, ListQuery, Mode, NameRange, PolicyIndex};
 
 use super::{ACCOUNT, Versioning, versions_container};
+use crate::boxed;
 use crate::store::transfer::is_importing;
 use crate::store::{Store, StoreError};
 
@@ -36,6 +37,7 @@ impl Store {
     }
 
     /// It is there but after a crash in the middle of a container's deletion. The caller holds no lock.
+    #[boxed]
     pub(super) async fn make_versions_container(
         &self,
         account: &str,

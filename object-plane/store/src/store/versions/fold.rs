@@ -14,6 +14,7 @@ use super::batch::CONCURRENT_RECORDS;
 use super::change::Attempts;
 use super::journal::{KeyState, Step};
 use super::version_path;
+use crate::boxed;
 use crate::store::register::{Draft, Register};
 use crate::store::transfer::{ORIGIN, field};
 use crate::store::{DataLocation, NewObject, Store, StoreError};
@@ -152,6 +153,7 @@ impl Store {
     }
 
     /// When this returns, the version records and their listing entries show every step.
+    #[boxed]
     pub(super) async fn apply_steps(&self, key: &KeyState) -> Result<(), StoreError> {
         // Readers tell by the ballot that a version record has changed since they read the head.
         self.clock.observe(key.stamp.unwrap_or_default().ballot);

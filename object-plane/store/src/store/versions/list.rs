@@ -7,6 +7,7 @@ use kodiak_storage_api::{Entry, ListQuery, ObjectPath, Page, Pending, Row, Times
 
 use super::list_pending::{deleted_keys, restore_entry_time};
 use super::{Versioning, is_marker_row, is_null_row, parse_version, versions_container, versions_prefix};
+use crate::boxed;
 use crate::store::moves::restore_listed_time;
 use crate::store::{Store, StoreError};
 
@@ -171,6 +172,7 @@ impl Store {
     }
 
     /// Merges a page of the container's own entries with one of its versions. Each fills a page by itself.
+    #[boxed]
     async fn merged(
         &self,
         (account, container): (&str, &str),

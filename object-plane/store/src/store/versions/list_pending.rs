@@ -11,6 +11,7 @@ use kodiak_storage_api::{Entry, ListQuery, ObjectPath, Page, Pending, PolicyInde
 use super::journal::{KeyState, restore_time};
 use super::list::{Head, own_entry, version_entry, version_query};
 use super::{VersionEntry, VersionMarker, VersionQuery, Versioning, is_marker_row, version_path};
+use crate::boxed;
 use crate::store::listing::go_on_after;
 use crate::store::{Store, StoreError};
 
@@ -230,6 +231,7 @@ impl Store {
     }
 
     /// With `bound`, only versions whose names sort after it, which are the older ones.
+    #[boxed]
     async fn entries_of(
         &self,
         key: &KeyState,

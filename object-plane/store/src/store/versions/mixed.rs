@@ -9,6 +9,7 @@ use super::change::Plan;
 use super::fold::{added, edited};
 use super::journal::{KeyState, Step};
 use super::{is_marker_row, is_null, version_path};
+use crate::boxed;
 use crate::store::object_lock::{DELETING, has_object_lock};
 use crate::store::register::{Draft, Register};
 use crate::store::{Store, StoreError};
@@ -117,6 +118,7 @@ impl Store {
     }
 
     /// Returns `false` if the version record is no longer the one that the plan read.
+    #[boxed]
     async fn write_step(&self, next: &KeyState, plan: &Plan, step: &Step) -> Result<bool, StoreError> {
         let path = version_path(&next.path, step.id());
         if let Step::Add(id, record) = step {

@@ -14,6 +14,7 @@ use super::{
     NULL, WhichVersion, is_marker_row, is_null, parse_version, version_path, versions_container,
     versions_prefix,
 };
+use crate::boxed;
 use crate::store::moves::restore_listed_time;
 use crate::store::register::Register;
 use crate::store::{OpenObject, Store, StoreError};
@@ -246,6 +247,7 @@ impl Store {
 
     /// The listing entries of a key's versions, with its pending steps applied. `query` gives the markers, the
     /// direction and the limit.
+    #[boxed]
     pub(super) async fn version_rows(
         &self,
         key: &KeyState,

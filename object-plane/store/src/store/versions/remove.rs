@@ -14,6 +14,7 @@ use super::{
     DELETE_MARKER, Mode, NULL, Versioning, is_delete_marker, is_marker_row, is_version, object_of,
     version_path,
 };
+use crate::boxed;
 use crate::store::commit::new_record;
 use crate::store::free::ByObject;
 use crate::store::garbage::add;
@@ -128,6 +129,7 @@ impl Store {
     }
 
     /// [`Store::delete_object`] for a key that has been versioned. Returns the head that it removed.
+    #[boxed]
     pub(in crate::store) async fn remove_head(
         &self,
         path: &ObjectPath,
@@ -263,6 +265,7 @@ impl Store {
     }
 
     /// Plans to erase versions. Returns whether the first one is a delete marker.
+    #[boxed]
     async fn plan_erase(
         &self,
         key: &KeyState,

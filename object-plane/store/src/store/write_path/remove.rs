@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, VersionId};
 
 use super::{Actor, Api, WriteError};
+use crate::boxed;
 use crate::store::register::Register;
 use crate::store::{
     Bypass, Deletion, EventAction, EventRules, Location, Mode, Noncurrent, Precondition, Removal, Store,
@@ -71,7 +72,7 @@ impl Store {
         }
         let adds_null =
             actor.api().mode(&container) == Mode::ReplaceNull && matches!(what, Remove::Current(_));
-        let event = self.announce(&container, path, what.action(), || actor.origin()).await?;
+        let event = self.notifications().announce(&container, path, what.action(), || actor.origin()).await?;
         let deletion =
             event.settle(self.remove_with_failed_writes(actor, &container, path, what).await).await?;
         Ok(Deletion { version: deletion.version.filter(|_| !adds_null), ..deletion })
@@ -126,9 +127,10 @@ impl Store {
         .await
     }
 
-    async fn remove_announced(
-        self: &Arc<Self>,
-        actor: &dyn Actor,
+    #[boxed]
+    async fn remove_announced<'s>(
+        self: &'s Arc<Self>,
+        actor: &'s dyn Actor,
         container: &Directory,
         path: &ObjectPath,
         what: Remove,

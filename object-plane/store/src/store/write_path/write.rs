@@ -205,6 +205,6 @@ impl Write<'_> {
     }
 
     async fn announce(&self, container: &Directory, action: EventAction) -> Result<Announced, StoreError> {
-        self.store.announce(container, &self.path, action, || self.actor.origin()).await
+        self.store.notifications().announce(container, &self.path, action, || self.actor.origin()).await
     }
 }
