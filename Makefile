@@ -34,6 +34,10 @@ EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 # These suites compute for so long that an optimised build pays. KODIAK_PROFILE=dev saves that build.
 test-all dev-long unit-all histories soak cluster remote-stores rolling-upgrade: export KODIAK_PROFILE ?= long
+# Leaves most of the control plane unoptimised, for a shorter build.
+AS_UP := --config .cargo/up.toml
+# These show whether a request passes through an unoptimised crate.
+request-cost bench-up: UP ?= 1
 ENV := . scripts/env.sh;
 TEST_ENV := $(ENV) export KODIAK="$${KODIAK:-$$KODIAK_BUILT/kodiak}";
 
@@ -72,13 +76,13 @@ test-all: ## Run every suite that has not passed on these files yet. SINCE=REVIS
 
 ##@ Build
 
-server: ## Build only kodiak in the release profile
+server: ## Build only kodiak, as `make up` does
 	@echo "Building kodiak. The first build takes 20 to 40 minutes on two cores; later builds reuse it."
 	@scripts/packages $(BUILD_PACKAGES)
-	@scripts/build --bin kodiak
+	@scripts/build $(AS_UP) --bin kodiak
 
-build: packages ## Build kodiak and kodiak-bench in the release profile. PGO=1 builds kodiak as in a release's tarball
-	@scripts/build $(if $(PGO),--bin kodiak-bench && scripts/standalone --pgo)
+build: packages ## Build kodiak and kodiak-bench as in the package. UP=1 builds as `make up` does, and PGO=1 as in the tarball
+	@scripts/build $(if $(UP),$(AS_UP)) $(if $(PGO),--bin kodiak-bench && scripts/standalone --pgo)
 
 dev: ## Build the binaries and all tests
 	@scripts/packages $(TEST_PACKAGES)
@@ -88,8 +92,9 @@ dev: ## Build the binaries and all tests
 dev-long: ## Build the same in the profile of the long suites
 	@$(MAKE) --no-print-directory dev
 
-package: server ## Build a Debian package in target/debian
+package: packages ## Build a Debian package in target/debian
 	@scripts/packages dpkg-dev
+	@scripts/build --bin kodiak
 	@$(ENV) scripts/package "$$CARGO_TARGET_DIR/release/kodiak" "$$CARGO_TARGET_DIR/debian"
 
 standalone: packages ## Build a binary that needs no libvirt in target/standalone
@@ -189,7 +194,7 @@ operator: dev ## Test installation, growth, roles and database failures (the pac
 mistakes: dev ## Make each file, setting and database wrong on one node, and check that nothing is lost (ARGS="-k placement")
 	@tests/mistakes/run-all $(ARGS)
 
-server-test: server ## Install the package on an emulated Debian server with systemd and KVM (needs root)
+server-test: build ## Install the package on an emulated Debian server with systemd and KVM (needs root)
 	@scripts/packages $(TEST_PACKAGES) $(CLOUD_PACKAGES) dpkg-dev
 	@tests/server/run tests/server
 
@@ -303,6 +308,15 @@ soak: dev-long nextest ## Run the simulation with new seeds until stopped (SOAK_
 
 bench: build ## Measure this machine's figures
 	@$(ENV) bench/run "$$CARGO_TARGET_DIR/release"
+
+bench-build: packages ## Compare the first builds of `make up` and `make test` with those of another commit (BEFORE=COMMIT)
+	@bench/build/fresh.py $(or $(BEFORE),129f0471)
+
+bench-up: ## Compare tokens, S3 with identity's keys and pages in the build of `make up` with another (BEFORE=OTHER-KODIAK)
+	@[ -x "$(BEFORE)" ] || { echo "Name the program to compare with: make bench-up BEFORE=OTHER-KODIAK" >&2; exit 2; }
+	@$(MAKE) --no-print-directory build UP=$(UP)
+	@scripts/packages $(CLOUD_PACKAGES) wrk
+	@$(ENV) scripts/isolated bench/compute/compare.py "$$CARGO_TARGET_DIR/release" "$(BEFORE)" $(ARGS)
 
 bench-peers: build ## Measure MinIO and nginx beside Kodiak: one node, three nodes, encrypted, real clients, floods (BEFORE=OTHER-KODIAK)
 	@scripts/packages python3-venv openssl

@@ -34,7 +34,7 @@ def build(project, rocksdb):
             (project / name).parent.mkdir(parents=True, exist_ok=True)
             (project / name).write_text(text)
     (project / "scripts/rocksdb").chmod(0o755)
-    for script in ("cargo-build", "env.sh", "jobs", "rustc-beside-rocksdb"):
+    for script in ("cargo-build", "env.sh", "jobs", "rustc-beside-rocksdb", "rustc-not-incremental"):
         shutil.copy(SCRIPTS / script, project / "scripts")
 
     variables = os.environ | {"KODIAK_CACHE": str(project / "cache"), "CARGO_TARGET_DIR": str(project / "target")}
@@ -50,6 +50,18 @@ def test_only_linking_waits_for_rocksdb(tmp_path):
     second = build(tmp_path, "false")
     assert second.returncode == 0, second.stderr
     assert "Compiling" not in second.stderr
+
+
+def test_only_the_builds_after_the_first_are_incremental(tmp_path, monkeypatch):
+    monkeypatch.delenv("CARGO_INCREMENTAL", raising=False)
+    monkeypatch.delenv("CI", raising=False)
+    assert build(tmp_path, ROCKSDB).returncode == 0
+    assert list(tmp_path.glob("target/debug/incremental/*")) == []
+
+    (tmp_path / "src/main.rs").write_text("fn main() {}")
+    edited = build(tmp_path, ROCKSDB)
+    assert "Compiling program" in edited.stderr and "Compiling librocksdb-sys" not in edited.stderr
+    assert len(list(tmp_path.glob("target/debug/incremental/program-*"))) == 1
 
 
 def test_a_build_fails_with_rocksdb_and_succeeds_when_it_is_repeated(tmp_path):

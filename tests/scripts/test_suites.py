@@ -127,9 +127,9 @@ def test_help_lists_every_target_and_the_suites_of_test_all():
 
 @pytest.mark.parametrize(("available_gib", "limit", "jobs"), [
     (64, "max", 8),
-    (7, "max", 2),
-    (64, str(10 << 30), 3),
-    (7, str(2**63 - 4096), 2),
+    (9, "max", 2),
+    (64, str(13 << 30), 3),
+    (9, str(2**63 - 4096), 2),
     (1, "max", 1),
 ])
 def test_the_number_of_compilers_fits_the_memory(tmp_path, available_gib, limit, jobs):
