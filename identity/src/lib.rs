@@ -46,7 +46,7 @@ use kodiak_service::{Error, Result, Routes, error, openapi};
 
 pub use directory::DirectorySettings;
 pub use federation::{Issuer, OpenIdSettings, TokenError};
-pub use manager::Identity;
+pub use manager::{Identity, OperatorUser};
 pub use settings::{Bootstrap, CatalogEntry, PasswordPolicy, PasswordSettings, Settings};
 
 /// The service's schema, for a copy of the database.

@@ -6,11 +6,12 @@ use clap::Command;
 use clap::builder::StyledStr;
 
 /// The headings and their commands, with the common ones first.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Run a node", &["up", "down", "run", "config", "enable"]),
+    ("Work from another computer", &["login", "logout", "profiles", "env", "admin"]),
     ("Find a problem", &["status", "check", "health", "doctor", "logs", "audit"]),
     ("See what the store is doing", &["usage", "top", "trace"]),
-    ("Buckets and keys", &["bucket", "key", "apply", "export", "import", "keyring"]),
+    ("Buckets and keys", &["bucket", "user", "key", "apply", "export", "import", "keyring"]),
     ("Virtual machines", &["launch", "ssh", "server", "volume", "host", "lan", "connect"]),
     ("Disks and clusters", &["device", "node", "cluster", "ring"]),
     ("Disaster recovery", &["recovery", "replication", "checkpoint"]),

@@ -6,11 +6,14 @@
 mod cloud_client;
 mod commands;
 mod help;
+mod invocation;
 mod prompt;
 #[cfg(test)]
 mod reference;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use invocation::Invocation;
+use kodiak_node::command::{check, logs, status};
 use kodiak_node::{output, process};
 use std::sync::LazyLock;
 
@@ -44,10 +47,22 @@ enum Command {
     Up(commands::up::Up),
     /// Stop a node that was started with `kodiak up` or `kodiak run`.
     Down(commands::down::Down),
-    /// Start here: show the whole store's health, what may fail, and what to do next.
-    Status(commands::status::Status),
-    /// Print the log of a node that runs in the background or as the packaged service.
-    Logs(commands::logs::Logs),
+    Status(Invocation<status::Status>),
+    Logs(Invocation<logs::Logs>),
+    /// Save a profile with which this computer administers a cloud.
+    Login(commands::login::Login),
+    /// Revoke a profile's key, and delete the profile.
+    Logout(commands::login::Logout),
+    /// List the profiles of this computer.
+    Profiles(commands::login::Profiles),
+    /// Print a profile as the settings of aws, rclone and openstack.
+    Env(commands::env::Env),
+    /// Manage the keys of remote administrators, and the commands that nodes are running.
+    #[command(subcommand)]
+    Admin(commands::admin::AdminCommand),
+    /// Add, list, disable and remove users with a key and policies.
+    #[command(subcommand)]
+    User(commands::user::UserCommand),
     /// Search or export the audit trail of logins and changes, newest first.
     Audit(commands::audit::Audit),
     /// Show the space that each account and bucket uses.
@@ -58,8 +73,7 @@ enum Command {
     Trace(commands::observe::trace::Trace),
     /// Probe whether this one node can take requests, for a container's health check.
     Health(commands::health::Health),
-    /// Check the stored data, and list lost and damaged objects by name.
-    Check(commands::check::Check),
+    Check(Invocation<check::Check>),
     /// Write a recovery kit, or rebuild a node from one and its disks.
     #[command(subcommand)]
     Recovery(commands::recovery::RecoveryCommand),
@@ -94,7 +108,7 @@ enum Command {
     Apply(commands::apply::Apply),
     /// Print the buckets, users and policies as a file for `kodiak apply`, without secrets.
     Export(commands::apply::Export),
-    /// Create, list and rewind buckets.
+    /// Create, list, limit, move and rewind buckets.
     #[command(subcommand)]
     Bucket(commands::bucket::BucketCommand),
     /// Move buckets here from MinIO or another S3 store, or into another storage policy.
@@ -169,17 +183,33 @@ fn main() -> std::process::ExitCode {
         error.exit()
     });
     kodiak_dashboard::install_manual(|path| MANUAL.get_file(path).map(include_dir::File::contents));
-    let done = match arguments.command {
+    match run(arguments.command) {
+        Ok(()) => process::finish(0),
+        Err(error) => {
+            output::complain(format_args!("Error: {}", output::with_causes(&error)));
+            process::finish(1)
+        }
+    }
+}
+
+fn run(command: Command) -> anyhow::Result<()> {
+    match command {
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),
-        Command::Status(status) => commands::status::run(status),
+        Command::Status(status) => status.run(),
+        Command::Login(login) => commands::login::login(login),
+        Command::Logout(logout) => commands::login::logout(logout),
+        Command::Profiles(profiles) => commands::login::profiles(profiles),
+        Command::Env(env) => commands::env::run(env),
+        Command::Admin(admin) => commands::admin::run(admin),
+        Command::User(user) => commands::user::run(user),
         Command::Audit(audit) => commands::audit::run(audit),
         Command::Usage(usage) => commands::observe::usage::run(usage),
         Command::Top(top) => commands::observe::top::run(top),
         Command::Trace(trace) => commands::observe::trace::run(trace),
         Command::Logs(logs) => commands::logs::run(logs),
         Command::Health(health) => commands::health::run(health),
-        Command::Check(check) => commands::check::run(check),
+        Command::Check(check) => check.run(),
         Command::Recovery(recovery) => commands::recovery::run(recovery),
         Command::Checkpoint(checkpoint) => commands::checkpoint::run(checkpoint),
         Command::Clock(clock) => commands::clock::run(clock),
@@ -213,13 +243,6 @@ fn main() -> std::process::ExitCode {
         Command::Version => {
             output::say!("kodiak {}", *LONG_VERSION);
             Ok(())
-        }
-    };
-    match done {
-        Ok(()) => process::finish(0),
-        Err(error) => {
-            output::complain(format_args!("Error: {}", output::with_causes(&error)));
-            process::finish(1)
         }
     }
 }

@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::timeout;
 
+use crate::pinned::{self, PinnedTls};
 use crate::stream::Kind;
 use crate::{Peer, Stream, Tls, TrustedProxies};
 
@@ -24,7 +25,7 @@ const BUSY: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\ncontent-length: 0\r\nconnection: close\r\n\r\n";
 const HTTPS_REQUIRED: &str = "This port requires HTTPS. Use https:// in the URL.\n";
 /// The first byte of a TLS handshake record.
-const TLS_HANDSHAKE: u8 = 0x16;
+pub(crate) const TLS_HANDSHAKE: u8 = 0x16;
 /// Without this buffer, rustls makes one system call for every 4 KiB of an upload.
 const TLS_READ_BUFFER: usize = 32 << 10;
 
@@ -73,6 +74,7 @@ pub struct Connection {
 pub struct Listener {
     socket: TcpListener,
     transport: Transport,
+    pinned: Option<PinnedTls>,
 }
 
 impl From<TcpListener> for Listener {
@@ -84,7 +86,13 @@ impl From<TcpListener> for Listener {
 impl Listener {
     /// Wraps a bound socket. Nothing is accepted before [`Listener::run`].
     pub fn new(socket: TcpListener, transport: Transport) -> Listener {
-        Listener { socket, transport }
+        Listener { socket, transport, pinned: None }
+    }
+
+    /// Also serves the clients that ask for the pinned certificate.
+    #[must_use]
+    pub fn with_pinned(self, pinned: PinnedTls) -> Listener {
+        Listener { pinned: Some(pinned), ..self }
     }
 
     /// The bound address, with the real port.
@@ -121,21 +129,25 @@ impl Listener {
                 }
             };
             let tls = self.transport.tls.clone();
+            let pinned = self.pinned.clone();
             let Some(slot) = slot else {
-                refuse(socket, tls, &refusals);
+                refuse(socket, tls, pinned, &refusals);
                 continue;
             };
-            let peer = Peer::new(address, tls.is_some(), &self.transport.proxies);
+            let proxies = self.transport.proxies.clone();
             let (handler, shutdown, mut stop) = (handler.clone(), graceful.watcher(), stop.clone());
             tokio::spawn(async move {
                 let _slot = slot;
                 let established = tokio::select! {
                     biased;
-                    established = establish(socket, tls, limits.send_timeout) => established,
+                    established = establish(socket, tls, pinned, limits.send_timeout) => established,
                     _ = stop.changed() => return,
                 };
                 match established {
-                    Ok(stream) => handler(Connection { stream, peer, shutdown }).await,
+                    Ok(stream) => {
+                        let peer = Peer::new(address, matches!(stream.0, Kind::Tls(_)), &proxies);
+                        handler(Connection { stream, peer, shutdown }).await;
+                    }
                     Err(error) => tracing::debug!(peer = %address, %error, "failed to set up a connection"),
                 }
             });
@@ -163,15 +175,19 @@ impl Listener {
 async fn establish(
     socket: TcpStream,
     tls: Option<Arc<Tls>>,
+    pinned: Option<PinnedTls>,
     send_timeout: Option<Duration>,
 ) -> io::Result<Stream> {
     socket.set_nodelay(true)?;
     if send_timeout.is_some() {
         SockRef::from(&socket).set_tcp_user_timeout(send_timeout)?;
     }
-    let Some(tls) = tls else { return Ok(Stream(Kind::Plain(socket))) };
+    if tls.is_none() && (pinned.is_none() || !pinned::starts_with_pinned_hello(&socket).await) {
+        return Ok(Stream(Kind::Plain(socket)));
+    }
+    let limit = tls.as_ref().map_or(pinned::HANDSHAKE_TIMEOUT, |tls| tls.handshake_timeout);
     // Boxed, so that the tasks of plain connections do not reserve space for a handshake.
-    let established = Box::pin(timeout(tls.handshake_timeout, handshake(socket, &tls))).await;
+    let established = Box::pin(timeout(limit, handshake(socket, tls, pinned))).await;
     let established = established.unwrap_or_else(|elapsed| Err(elapsed.into()));
     established.inspect_err(|error| {
         // A load balancer's TCP health check connects and closes without sending anything.
@@ -181,7 +197,11 @@ async fn establish(
     })
 }
 
-async fn handshake(socket: TcpStream, tls: &Tls) -> io::Result<Stream> {
+async fn handshake(
+    socket: TcpStream,
+    tls: Option<Arc<Tls>>,
+    pinned: Option<PinnedTls>,
+) -> io::Result<Stream> {
     let mut socket = BufReader::with_capacity(TLS_READ_BUFFER, socket);
     if socket.fill_buf().await?.first().is_some_and(|byte| *byte != TLS_HANDSHAKE) {
         let response = format!(
@@ -192,15 +212,19 @@ async fn handshake(socket: TcpStream, tls: &Tls) -> io::Result<Stream> {
         respond_and_close(socket, response.as_bytes()).await?;
         return Err(io::Error::other("the client sent plain HTTP to an HTTPS port"));
     }
-    Ok(Stream(Kind::Tls(Box::new(tls.acceptor.accept(socket).await?))))
+    let acceptor = match pinned.filter(|_| pinned::is_pinned_hello(socket.buffer())) {
+        Some(pinned) => pinned.acceptor,
+        None => tls.ok_or(io::ErrorKind::InvalidData)?.acceptor.clone(),
+    };
+    Ok(Stream(Kind::Tls(Box::new(acceptor.accept(socket).await?))))
 }
 
-fn refuse(socket: TcpStream, tls: Option<Arc<Tls>>, refusals: &Arc<Semaphore>) {
+fn refuse(socket: TcpStream, tls: Option<Arc<Tls>>, pinned: Option<PinnedTls>, refusals: &Arc<Semaphore>) {
     metrics::counter!("kodiak_connections_refused_total").increment(1);
     let Ok(permit) = refusals.clone().try_acquire_owned() else { return };
     tokio::spawn(timeout(REFUSAL_TIMEOUT, async move {
         let _permit = permit;
-        respond_and_close(establish(socket, tls, None).await?, BUSY).await
+        respond_and_close(establish(socket, tls, pinned, None).await?, BUSY).await
     }));
 }
 

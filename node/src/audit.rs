@@ -20,6 +20,7 @@ use crate::config::data;
 use crate::config::settings::{AuditSettings, Settings};
 use crate::local::{self, DeviceChange, Request};
 use crate::output::complain;
+use crate::output::redirect::{self, Caller};
 use crate::placement::key_bytes;
 
 /// How long a stop waits for the last bucket logs.
@@ -146,13 +147,13 @@ pub fn describe_device_change(change: &DeviceChange) -> (&'static str, String) {
 /// Records a request on the command socket. A command repeats its request until `is_done`, and only the first and
 /// the last are recorded.
 pub async fn record_command(
-    uid: u32,
+    user: &str,
     (action, resource): (&str, String),
     is_done: Result<bool, &anyhow::Error>,
 ) {
     static UNFINISHED: Mutex<Option<Entry>> = Mutex::new(None);
     let mut entry = entry(action, resource, is_done.err().map(ToString::to_string));
-    entry.user = format!("uid:{uid}");
+    entry.user = user.to_owned();
     let is_unfinished = matches!(is_done, Ok(false));
     if is_unfinished {
         entry.status = 202;
@@ -163,12 +164,28 @@ pub async fn record_command(
     }
 }
 
+/// Records a change that a caller has made over the network. The entries of its steps may name only this node.
+pub(crate) async fn record_remote_command(caller: &Caller, command: String, is_done: Result<bool, ()>) {
+    let mut entry = entry("RunCommand", command, is_done.is_err().then(|| "the command failed".into()));
+    if is_done == Ok(false) {
+        entry.status = 202;
+    }
+    entry.user.clone_from(&caller.user);
+    entry.address = caller.address.map(|address| address.to_string()).unwrap_or_default();
+    submit(entry).await;
+}
+
 /// Has the node, if it runs, record a command that bypasses it. The error is left out, because it can quote a secret.
 pub fn report<T, E>(settings: &Settings, action: &str, resource: &str, result: Result<T, E>) -> Result<T, E> {
     let request =
         Request::Record { action: action.into(), resource: resource.into(), has_failed: result.is_err() };
     // `ask` starts a runtime, and this thread may already be in one.
-    let sent = std::thread::scope(|scope| scope.spawn(|| local::ask::<()>(settings, &request)).join());
+    let caller = redirect::caller();
+    let send = || {
+        redirect::set_caller(caller);
+        local::ask::<()>(settings, &request)
+    };
+    let sent = std::thread::scope(|scope| scope.spawn(send).join());
     if let Ok(Err(error)) = sent {
         complain(format_args!("Warning: the node did not add this command to the audit trail: {error:#}"));
     }

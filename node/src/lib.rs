@@ -11,9 +11,10 @@
 //! `tests/tests/e2e/node_layers.rs` has the exact order, and checks it.
 //!
 //! 1. **Base.** Output, the configuration and the setup of the process. Modules: `output`, `text`, `progress`,
-//!    `systemd`, `memory`, `recorder`, `config`, `process`.
+//!    `systemd`, `memory`, `recent_log`, `recorder`, `config`, `process`.
 //! 2. **Messages.** What nodes and commands send each other, and the clients that send it. Nothing here responds.
-//!    Modules: `finding`, `report`, `query`, `operator`, `local`, `https`, `s3_client`, `transfers`, `moves`.
+//!    Modules: `finding`, `report`, `query`, `operator`, `local`, `https`, `profile`, `destination`, `s3_client`,
+//!    `transfers`, `moves`.
 //! 3. **Storage layout.** Rings, disks and device classes, and the files that describe them. Modules: `dispersion`,
 //!    `placement`, `disks`, `classes`, `mirror`, `layout`.
 //! 4. **Components.** Protocols and background tasks that each have one job. Modules: `clock`, `witness`, `root_key`,
@@ -21,7 +22,7 @@
 //! 5. **Planes.** The wiring of the object store, and above it that of the database and the services. Modules:
 //!    `object_plane`, `observe`, `recovery`, `control_plane`.
 //! 6. **Operations.** Work that needs both planes. Modules: `first_start`, `bootstrap`, `checkpoint`, `reload`,
-//!    `health`, `review`.
+//!    `health`, `review`, `command`.
 //! 7. **Server.** The state of the running node, the listeners that respond from it, and the order of start and stop.
 //!    Modules: `running_node`, `rejoin`, `metrics`, `local_server`, `admin`, `proxy`, `listeners`, `supervisor`,
 //!    `serve`.
@@ -44,8 +45,10 @@ pub mod checkpoint;
 pub mod classes;
 pub mod cleanup;
 mod clock;
+pub mod command;
 pub mod config;
 pub mod control_plane;
+pub mod destination;
 pub mod diagnosis;
 pub mod disks;
 pub mod dispersion;
@@ -68,9 +71,11 @@ pub mod operator;
 pub mod output;
 pub mod placement;
 pub mod process;
+pub mod profile;
 pub mod progress;
 mod proxy;
 pub mod query;
+mod recent_log;
 mod recorder;
 pub mod recovery;
 mod rejoin;

@@ -13,6 +13,8 @@ use crate::config::settings::Settings;
 use crate::control_plane::descriptor::SERVICES;
 use crate::control_plane::listeners::{IDENTITY, Listeners};
 use crate::https;
+use crate::placement::key_bytes;
+use crate::profile::pin;
 use crate::proxy;
 
 /// A role that is off has no listener.
@@ -24,15 +26,22 @@ pub struct ClientListeners {
 
 impl ClientListeners {
     pub async fn bind(settings: &Settings, transport: &Transport) -> Result<ClientListeners> {
+        let pinned = pin::server(&key_bytes(settings)?)?;
         let proxy = match settings.roles.has(Role::Proxy) {
-            true => Some(https::bind("proxy", settings.proxy.listen, transport).await?),
+            true => Some(
+                https::bind("proxy", settings.proxy.listen, transport).await?.with_pinned(pinned.clone()),
+            ),
             false => None,
         };
         let metrics = match settings.metrics.listen {
             Some(address) => Some(https::bind("metrics", address, transport).await?),
             None => None,
         };
-        Ok(ClientListeners { proxy, metrics, control_plane: Listeners::bind(settings, transport).await? })
+        Ok(ClientListeners {
+            proxy,
+            metrics,
+            control_plane: Listeners::bind(settings, transport, pinned).await?,
+        })
     }
 
     /// What `endpoints.json` can say before the control plane runs.

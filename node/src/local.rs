@@ -22,11 +22,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::config::settings::Settings;
+use crate::output::redirect;
 use crate::report::Report;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The command has already run, so a hung node should not delay its result for long.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a check looks whether it was cancelled.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// What to say when a command needs the node, and [`ask`] finds none.
 pub const NOT_RUNNING: &str = "the node is not running, or runs an older release. Start it with `kodiak up`";
 
@@ -66,6 +69,10 @@ pub enum Request {
     RootKey(Order),
     /// Adds a command that has written to the database to the audit trail.
     Record { action: String, resource: String, has_failed: bool },
+    /// Names the user for the audit trail, when a command in the node makes the request.
+    OnBehalfOf(String, Box<Request>),
+    /// The result is a [`Greeting`]. The caller may then send a [`crate::command::Request`], and gets its events.
+    Command,
 }
 
 /// A request of `kodiak device`, or one that changes the rings of a standalone node.
@@ -98,6 +105,15 @@ pub struct Order {
     pub use_configured: bool,
     /// Unix seconds.
     pub end_old: Option<u64>,
+}
+
+/// What a caller needs to know before it lets the node run a command.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Greeting {
+    /// The node's configuration file, with symbolic links resolved.
+    pub config: PathBuf,
+    pub has_database: bool,
+    pub commands: Vec<String>,
 }
 
 /// The state of one node.
@@ -142,14 +158,9 @@ pub fn ask<T: DeserializeOwned>(settings: &Settings, request: &Request) -> Resul
     ask_with_findings(settings, request, drop)
 }
 
-/// Like [`ask`], for [`Request::Check`].
-pub fn ask_with_findings<T: DeserializeOwned>(
-    settings: &Settings,
-    request: &Request,
-    mut found: impl FnMut(Finding),
-) -> Result<Option<T>> {
-    const ENDED: &str = "the node did not respond. Check that it runs, and run this as its user or as root";
-    let mut stream = match UnixStream::connect_addr(&SocketAddr::from_abstract_name(socket_name(settings))?) {
+/// Returns `None` if no node listens.
+pub(crate) fn connect(settings: &Settings) -> Result<Option<UnixStream>> {
+    let stream = match UnixStream::connect_addr(&SocketAddr::from_abstract_name(socket_name(settings))?) {
         Err(error) if error.kind() == ErrorKind::ConnectionRefused => return Ok(None),
         stream => stream.context("cannot reach the node")?,
     };
@@ -168,6 +179,18 @@ pub fn ask_with_findings<T: DeserializeOwned>(
             || owned.any(|path| path.metadata().is_ok_and(|file| file.uid() == user)),
         "user {user}, who owns none of the node's files, responds in its place"
     );
+    Ok(Some(stream))
+}
+
+/// Like [`ask`], for [`Request::Check`].
+pub fn ask_with_findings<T: DeserializeOwned>(
+    settings: &Settings,
+    request: &Request,
+    mut found: impl FnMut(Finding),
+) -> Result<Option<T>> {
+    const ENDED: &str = "the node did not respond. Check that it runs, and run this as its user or as root";
+    let Some(mut stream) = connect(settings)? else { return Ok(None) };
+    let is_check = matches!(request, Request::Check { .. });
     stream.set_read_timeout(match request {
         Request::Status
         | Request::Survey(_)
@@ -177,15 +200,29 @@ pub fn ask_with_findings<T: DeserializeOwned>(
         | Request::Contents
         | Request::Stock => Some(STATUS_TIMEOUT),
         Request::PendingSettings | Request::Record { .. } => Some(RECORD_TIMEOUT),
+        Request::Check { .. } => Some(CHECK_INTERVAL),
         _ => None,
     })?;
-    writeln!(stream, "{}", serde_json::to_string(request)?).context(ENDED)?;
-    for line in BufReader::new(stream).lines() {
-        match serde_json::from_str(&line.context(ENDED)?).context(ENDED)? {
+    let request = match redirect::caller() {
+        Some(caller) => serde_json::json!({ "OnBehalfOf": [caller.user, request] }),
+        None => serde_json::to_value(request)?,
+    };
+    writeln!(stream, "{request}").context(ENDED)?;
+
+    let mut stream = BufReader::new(stream);
+    let mut line = Vec::new();
+    loop {
+        if is_check {
+            redirect::check_cancelled()?;
+        }
+        match stream.read_until(b'\n', &mut line) {
+            Err(error) if is_check && error.kind() == ErrorKind::WouldBlock => continue,
+            read => ensure!(read.context(ENDED)? > 0, ENDED),
+        }
+        match serde_json::from_slice(&std::mem::take(&mut line)).context(ENDED)? {
             Line::Found(finding) => found(finding),
             Line::Done(result) => return Ok(Some(result)),
             Line::Failed(error) => bail!(error),
         }
     }
-    bail!(ENDED)
 }

@@ -7,6 +7,8 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
@@ -14,10 +16,12 @@ use tokio::time::timeout;
 
 use crate::audit;
 use crate::cleanup::Confirmation;
+use crate::command::Prepared;
 use crate::config::settings::Settings;
 use crate::local::{Contents, Line, Request, Status, socket_name};
 use crate::object_plane::devices::Devices;
 use crate::object_plane::member;
+use crate::output::redirect::{Caller, Event};
 use crate::root_key;
 use crate::running_node::RunningNode;
 
@@ -57,24 +61,60 @@ pub async fn serve(
 }
 
 async fn respond(mut stream: UnixStream, running: &Arc<RunningNode>, devices: &Devices<'_>) {
-    let result = perform(&mut stream, running, devices).await;
+    let result = match receive(&mut stream).await {
+        Ok((user, Request::Command)) => return drop(serve_command(stream, running, user).await),
+        Ok((_, Request::OnBehalfOf(user, request))) => {
+            perform(&mut stream, running, devices, &user, *request).await
+        }
+        Ok((user, request)) => perform(&mut stream, running, devices, &user, request).await,
+        Err(error) => Err(error),
+    };
     // A caller that has gone needs no response.
     let _ =
-        send(&mut stream, result.map_or_else(|error| Line::Failed(format!("{error:#}")), Line::Done)).await;
+        send(&mut stream, &result.map_or_else(|error| Line::Failed(format!("{error:#}")), Line::Done)).await;
 }
 
-async fn send(stream: &mut UnixStream, line: Line<Value>) -> Result<()> {
-    Ok(stream.write_all((serde_json::to_string(&line)? + "\n").as_bytes()).await?)
+/// Returns the caller's name in the audit trail, and the next line that it has sent.
+async fn receive<T: DeserializeOwned>(stream: &mut UnixStream) -> Result<(String, T)> {
+    let mut line = String::new();
+    BufReader::new((&mut *stream).take(MAX_REQUEST)).read_line(&mut line).await?;
+    Ok((format!("uid:{}", stream.peer_cred()?.uid()), serde_json::from_str(&line)?))
+}
+
+async fn send(stream: &mut UnixStream, line: &impl Serialize) -> Result<()> {
+    Ok(stream.write_all((serde_json::to_string(line)? + "\n").as_bytes()).await?)
+}
+
+/// The caller sends the command only after the greeting, so a node that was hung does not run it late.
+async fn serve_command(mut stream: UnixStream, running: &RunningNode, user: String) -> Result<()> {
+    send(&mut stream, &Line::Done(running.commands.greeting())).await?;
+    let (_, request) = receive(&mut stream).await?;
+    let caller = Caller { user, address: None, admin_key: None };
+    let mut events = match Prepared::new(request) {
+        Ok(command) => running.commands.start(command, caller),
+        Err(error) => return send(&mut stream, &Event::Error { message: format!("{error:#}") }).await,
+    };
+
+    loop {
+        tokio::select! {
+            _ = stream.read_u8() => return Ok(()),
+            event = events.next() => match event {
+                Some(event) => send(&mut stream, &event).await?,
+                None => return Ok(()),
+            }
+        }
+    }
 }
 
 async fn perform(
     stream: &mut UnixStream,
     running: &Arc<RunningNode>,
     devices: &Devices<'_>,
+    user: &str,
+    request: Request,
 ) -> Result<Value> {
-    let (mut line, uid) = (String::new(), stream.peer_cred()?.uid());
-    BufReader::new((&mut *stream).take(MAX_REQUEST)).read_line(&mut line).await?;
-    Ok(match serde_json::from_str(&line)? {
+    Ok(match request {
+        Request::Command | Request::OnBehalfOf(..) => bail!("this request cannot be nested"),
         Request::Status => {
             let node = running.node.clone();
             let holdings = tokio::task::spawn_blocking(move || node.holdings()).await??;
@@ -96,14 +136,14 @@ async fn perform(
                 )
             };
             let head = tokio::spawn(checkpoints.create()).await?;
-            audit::record_command(uid, ("CreateCheckpoint", String::new()), head.as_ref().map(|_| true))
+            audit::record_command(user, ("CreateCheckpoint", String::new()), head.as_ref().map(|_| true))
                 .await;
             json!(head?)
         }
         Request::PendingSettings => json!(running.reloader.pending_changes(devices.settings()).await?),
         Request::Reload => {
             let changes = running.reloader.reload(devices.settings()).await;
-            audit::record_command(uid, ("ReloadSettings", String::new()), changes.as_ref().map(|_| true))
+            audit::record_command(user, ("ReloadSettings", String::new()), changes.as_ref().map(|_| true))
                 .await;
             json!(changes?)
         }
@@ -111,35 +151,35 @@ async fn perform(
             let is_change = order.use_configured || order.end_old.is_some();
             let summary = root_key::exchange::command(running.root_key_exchange(), order).await;
             if is_change {
-                audit::record_command(uid, ("ChangeRootKey", String::new()), summary.as_ref().map(|_| true))
+                audit::record_command(user, ("ChangeRootKey", String::new()), summary.as_ref().map(|_| true))
                     .await;
             }
             json!(summary?)
         }
         Request::ConfirmClock => {
             running.time.confirm();
-            audit::record_command(uid, ("ConfirmClock", String::new()), Ok(true)).await;
+            audit::record_command(user, ("ConfirmClock", String::new()), Ok(true)).await;
             json!(running.time.problem())
         }
-        Request::ConfirmCleanup => json!(confirm_cleanup(running, uid).await?),
+        Request::ConfirmCleanup => json!(confirm_cleanup(running, user).await?),
         Request::Record { action, resource, has_failed } => {
             let error = anyhow::anyhow!("the command failed");
-            audit::record_command(uid, (&action, resource), if has_failed { Err(&error) } else { Ok(true) })
+            audit::record_command(user, (&action, resource), if has_failed { Err(&error) } else { Ok(true) })
                 .await;
             Value::Null
         }
         Request::Device(folder, change) => {
             let described = audit::describe_device_change(&change);
             let moving = devices.change(folder, change).await;
-            audit::record_command(uid, described, moving.as_ref().map(|partitions| *partitions == 0)).await;
+            audit::record_command(user, described, moving.as_ref().map(|partitions| *partitions == 0)).await;
             json!(moving?)
         }
     })
 }
 
-async fn confirm_cleanup(running: &RunningNode, uid: u32) -> Result<Vec<Confirmation>> {
+async fn confirm_cleanup(running: &RunningNode, user: &str) -> Result<Vec<Confirmation>> {
     let confirmed = running.confirm_cleanup().await;
-    audit::record_command(uid, ("ConfirmCleanup", String::new()), confirmed.as_ref().map(|_| true)).await;
+    audit::record_command(user, ("ConfirmCleanup", String::new()), confirmed.as_ref().map(|_| true)).await;
     confirmed
 }
 
@@ -160,7 +200,7 @@ async fn check(stream: &mut UnixStream, running: &RunningNode, deep: bool) -> Re
             tokio::select! {
                 _ = stream.read_u8() => bail!("the command was interrupted"),
                 finding = findings.recv() => match finding {
-                    Some(finding) => send(stream, Line::Found(finding)).await?,
+                    Some(finding) => send(stream, &Line::<()>::Found(finding)).await?,
                     None => return Ok(()),
                 }
             }

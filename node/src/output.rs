@@ -5,11 +5,14 @@
 //!
 //! Names come from users, so every line is printed without the characters that could control a terminal.
 
+pub mod redirect;
+
 use std::fmt::Arguments;
 use std::io::{ErrorKind, Write};
 use std::process::exit;
 
 use kodiak_proxy::observe::printable;
+use redirect::Event;
 
 /// Prints a line of a command, which ends if nobody reads it.
 #[macro_export]
@@ -25,7 +28,9 @@ pub use {say, tell};
 
 /// See [`say!`]. Whoever read, as `head`, has seen enough: that is no failure.
 pub fn line(text: Arguments<'_>) {
-    raw_line(&escaped(text));
+    if !redirect::send(|| Event::Output { text: text.to_string() }) {
+        raw_line(&escaped(text));
+    }
 }
 
 /// Like [`line`], for text whose control characters are meant.
@@ -47,7 +52,9 @@ pub fn line_or_nothing(text: Arguments<'_>) {
 
 /// Prints a line to standard error, where somebody may have closed it.
 pub fn complain(text: Arguments<'_>) {
-    let _ = writeln!(std::io::stderr().lock(), "{}", escaped(text));
+    if !redirect::send(|| Event::Note { text: text.to_string() }) {
+        let _ = writeln!(std::io::stderr().lock(), "{}", escaped(text));
+    }
 }
 
 /// Keeps line breaks and tabs. JSON and quoted YAML keep their meaning.

@@ -43,7 +43,8 @@ pub fn finish(code: u8) -> ExitCode {
 pub fn log() -> Log {
     let log = Log::new(&LogSettings::default().filter()).unwrap_or_default();
     // If standard error is closed, reporting the failed write there would panic.
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).log_internal_errors(false);
+    let lines =
+        tracing_subscriber::fmt::layer().with_writer(|| crate::recent_log::Writer).log_internal_errors(false);
     let lines = if std::io::stderr().is_terminal() { lines } else { lines.with_ansi(false) };
     // This fails only if a subscriber is already installed.
     let _ = tracing_subscriber::registry().with(lines).with(log.clone()).try_init();

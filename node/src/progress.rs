@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::output::complain;
+use crate::output::redirect::{self, Event};
 
 /// The shortest time between two plain lines, so that a log stays readable.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,7 +35,7 @@ struct Sample {
 impl Progress {
     /// `what` names the work and its unit, such as "Copying rows". Nothing is shown before [`Progress::set`].
     pub fn new(what: &str, total: u64) -> Progress {
-        let bar = std::io::stderr().is_terminal().then(|| {
+        let bar = (std::io::stderr().is_terminal() && !redirect::is_active()).then(|| {
             let style =
                 ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
             ProgressBar::new(total).with_style(style.progress_chars("=> ")).with_prefix(what.to_owned())
@@ -54,7 +55,9 @@ impl Progress {
         let sample = Sample { done, total: total.max(done), at: Instant::now() };
         self.current.set(sample);
         self.first.set(self.first.get().or(Some(sample)));
-        self.show(self.printed.get().is_none_or(|last| sample.at - last.at >= LINE_INTERVAL));
+        if !self.redirect(false) {
+            self.show(self.printed.get().is_none_or(|last| sample.at - last.at >= LINE_INTERVAL));
+        }
     }
 
     /// Measures the rate from the next report on, because the work so far was skipped.
@@ -79,8 +82,16 @@ impl Progress {
     pub fn finish(&self) {
         let current = self.current.get();
         self.current.set(Sample { done: current.total, ..current });
-        self.show(current.total > 0);
-        self.bar.iter().for_each(ProgressBar::finish);
+        if !self.redirect(true) {
+            self.show(current.total > 0);
+            self.bar.iter().for_each(ProgressBar::finish);
+        }
+    }
+
+    /// Returns whether the caller of a command shows the progress instead.
+    fn redirect(&self, finished: bool) -> bool {
+        let Sample { done, total, .. } = self.current.get();
+        redirect::send(|| Event::Progress { what: self.what.clone(), done, total, finished })
     }
 
     fn show(&self, is_line_due: bool) {

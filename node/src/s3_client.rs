@@ -1,31 +1,30 @@
 //! How commands call the administrative routes of a running server's S3 listener.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use hyper::{Method, Request, StatusCode, Uri};
 use kodiak_auth::Secret;
 use kodiak_proxy::s3::AdminClient;
+use tokio::time::timeout;
 
+use crate::config::running;
 use crate::config::settings::Settings;
-use crate::config::{data, running};
+use crate::destination::{Choice, Destination, folder_of};
+use crate::profile::{Profile, encrypted_url};
 use crate::{https, operator};
 
 /// For an ordinary request.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The server that a command talks to.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
+#[group(skip)]
 pub struct Target {
-    /// Data directory of the running server. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
-    #[arg(long, env = "KODIAK_DATA")]
-    data: Option<PathBuf>,
-    /// S3 URL to use instead of a data directory. Reads `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`,
-    /// `AWS_DEFAULT_REGION` and `AWS_CA_BUNDLE`.
-    #[arg(long, value_name = "URL")]
-    endpoint: Option<Uri>,
+    #[command(flatten)]
+    pub choice: Choice,
     #[arg(skip = TIMEOUT)]
     timeout: Duration,
 }
@@ -33,35 +32,18 @@ pub struct Target {
 impl Target {
     /// The server of a data directory.
     pub fn local(folder: &Path, timeout: Duration) -> Target {
-        Target { data: Some(folder.to_owned()), endpoint: None, timeout }
+        Target { choice: Choice::local(folder), timeout }
     }
 
-    fn folder(&self) -> PathBuf {
-        self.data.clone().unwrap_or_else(data::default_folder)
-    }
-
-    /// Finds the server's address and credentials, without contacting it.
+    /// The server's address and credentials, as another S3 client would use them. It is not contacted.
     pub fn client(&self) -> Result<AdminClient> {
-        if let Some(endpoint) = &self.endpoint {
-            return from_environment(endpoint.clone());
+        match self.choice.resolve()? {
+            Destination::Local(config) => of_local_node(folder_of(&config)),
+            Destination::Endpoint(endpoint) => from_environment(endpoint),
+            Destination::Profile(profile) => {
+                of_profile(&profile, profile.urls().first().context("the profile has no address")?)
+            }
         }
-        let folder = self.folder();
-        let endpoints = running::endpoints(&folder).with_context(|| {
-            format!(
-                "no server is running in {}: start it with `kodiak up`, or pass --endpoint",
-                folder.display()
-            )
-        })?;
-        let s3 = endpoints.s3.clone().with_context(|| {
-            format!(
-                "the node in {} does not have the proxy role: use a node that has, or pass --endpoint",
-                folder.display()
-            )
-        })?;
-        let endpoint = endpoints.local_url("proxy", &s3.url).parse();
-        let endpoint = endpoint.with_context(|| format!("invalid S3 URL {}", s3.url))?;
-        let secret_key = Secret::new(s3.secret_key);
-        Ok(AdminClient { endpoint, region: s3.region, access_key: s3.access_key, secret_key })
     }
 
     /// Sends a signed request for `/?route=value`, and returns the body of a successful response.
@@ -88,14 +70,37 @@ impl Target {
 
     /// Prepares for several requests, each of which may take `timeout`.
     pub fn connect(&self, timeout: Duration) -> Result<Connection> {
-        let client = self.client()?;
-        let runtime = operator::runtime()?;
-        let http = match self.endpoint {
-            Some(_) => kodiak_service::client::client(variable("AWS_CA_BUNDLE").as_deref().map(Path::new))?,
-            None => https::command_client(&Settings::load(&self.folder().join(data::CONFIG))?)?,
-        };
-        Ok(Connection { client, http, runtime, timeout })
+        Connection::open(&self.choice.resolve()?, timeout)
     }
+}
+
+fn of_local_node(folder: &Path) -> Result<AdminClient> {
+    let endpoints = running::endpoints(folder).with_context(|| {
+        format!(
+            "no server is running in {}: start it with `kodiak up`, or pass --endpoint. For another computer's, \
+             run `kodiak login`",
+            folder.display()
+        )
+    })?;
+    let s3 = endpoints.s3.clone().with_context(|| {
+        format!(
+            "the node in {} does not have the proxy role: use a node that has, or pass --endpoint",
+            folder.display()
+        )
+    })?;
+    let endpoint = endpoints.local_url("proxy", &s3.url).parse();
+    let endpoint = endpoint.with_context(|| format!("invalid S3 URL {}", s3.url))?;
+    let secret_key = Secret::new(s3.secret_key);
+    Ok(AdminClient { endpoint, region: s3.region, access_key: s3.access_key, secret_key })
+}
+
+fn of_profile(profile: &Profile, url: &str) -> Result<AdminClient> {
+    Ok(AdminClient {
+        endpoint: url.parse().with_context(|| format!("invalid S3 URL {url}"))?,
+        region: profile.region.clone(),
+        access_key: profile.access_key.clone(),
+        secret_key: profile.secret_key.clone(),
+    })
 }
 
 /// Keeps the connection to a [`Target`] open between requests.
@@ -107,6 +112,63 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// With a profile, this chooses a node that works.
+    pub(crate) fn open(destination: &Destination, timeout: Duration) -> Result<Connection> {
+        let runtime = operator::runtime()?;
+        let (client, http) = match destination {
+            Destination::Local(config) => {
+                (of_local_node(folder_of(config))?, https::command_client(&Settings::load(config)?)?)
+            }
+            Destination::Endpoint(endpoint) => {
+                let client = from_environment(endpoint.clone())?;
+                (client, kodiak_service::client::client(variable("AWS_CA_BUNDLE").as_deref().map(Path::new))?)
+            }
+            Destination::Profile(profile) => {
+                let http = profile.client()?;
+                let url = runtime.block_on(profile.find_node(&http))?;
+                (of_profile(profile, &encrypted_url(&url)?)?, http)
+            }
+        };
+        Ok(Connection { client, http, runtime, timeout })
+    }
+
+    /// Sends a `POST`, and passes each line of a successful response on. Only a pause can time out.
+    pub(crate) fn post_for_lines(
+        &self,
+        path: &str,
+        body: Vec<u8>,
+        mut receive: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let Connection { client, http, runtime, timeout: pause } = self;
+        let mut request = reqwest::Request::try_from(client.sign(Method::POST, path, body)?)?;
+        *request.timeout_mut() = Some(Duration::MAX);
+        runtime.block_on(async {
+            let unreachable = || format!("cannot reach {}", client.endpoint);
+            let sent = timeout(*pause, http.execute(request)).await.with_context(unreachable)?;
+            let mut response = sent.with_context(unreachable)?;
+            let status = response.status();
+            if !status.is_success() {
+                let body = timeout(*pause, response.bytes()).await?.context("cannot read the response")?;
+                ensure!(
+                    ![StatusCode::METHOD_NOT_ALLOWED, StatusCode::NOT_IMPLEMENTED].contains(&status),
+                    "{} has no admin API. This command needs Kodiak 0.5.0 or later there",
+                    client.endpoint
+                );
+                bail!(describe_failure(&client.endpoint, status, &body));
+            }
+
+            let mut unread = Vec::new();
+            // The lines tell the caller whether the response is complete.
+            while let Ok(Ok(Some(chunk))) = timeout(*pause, response.chunk()).await {
+                unread.extend_from_slice(&chunk);
+                let complete = unread.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+                unread[..complete].split_inclusive(|byte| *byte == b'\n').try_for_each(&mut receive)?;
+                unread.drain(..complete);
+            }
+            Ok(())
+        })
+    }
+
     pub fn endpoint(&self) -> &Uri {
         &self.client.endpoint
     }

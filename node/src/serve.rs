@@ -35,6 +35,7 @@ use tokio::task::JoinHandle;
 use crate::audit::Auditing;
 use crate::bootstrap::{Applier, Bootstrap, formation};
 use crate::clock::Timekeeper;
+use crate::command::Runner;
 use crate::config::data::{require_distinct_devices, take_guest_shutdown_request};
 use crate::config::endpoints::Endpoints;
 use crate::config::settings::Settings;
@@ -126,7 +127,7 @@ impl Process<'_> {
         let new_proxy = |bound| Proxy::new(settings, bound, &store, supervisor.verifier(), running.clone());
         let proxy = listeners.proxy.map(new_proxy).transpose()?;
         let proxy = supervisor.add_dashboard(proxy, &listeners.control_plane)?;
-        let outbound = Outbound::new(settings, transfer_front(proxy.as_ref(), settings, &store))?;
+        let outbound = Outbound::new(settings, transfer_front(proxy.as_ref(), settings, &store)?)?;
         let applier = bootstrap.applier(settings, proxy.is_some().then(|| outbound.front.clone()))?;
 
         let (stop, stopped) = watch::channel(false);
@@ -159,6 +160,8 @@ impl Process<'_> {
         let Process { settings, folder, ref log, ref recorder, ref transport } = *self;
         let ObjectPlane { store, node, jobs, member, time, witness, .. } = plane;
         let membership = member.as_ref().map(Enlisted::membership);
+        let cluster = member.as_ref().map(|member| (member.membership(), member.peers.clone()));
+        let commands = Runner::new(settings, store, cluster)?;
         let checkpoints = Arc::new(OnceLock::new());
         let targets = reload::Targets {
             store: store.clone(),
@@ -183,6 +186,7 @@ impl Process<'_> {
             lifecycle: Arc::new(Lifecycle::new(store.clone())),
             stop_check: StopCheck::new(settings, folder),
             health: Monitor::new(settings, folder, transport.tls.clone()),
+            commands,
             checkpoints,
             traffic: Arc::default(),
             reloader: Arc::new(Reloader::new(settings, log.clone(), targets)?),
@@ -282,6 +286,7 @@ impl Server<'_> {
         self.store.run_notifications(outbound.webhooks, &s3.region, &stopped);
         outbound.front.run_transfers(outbound.remotes, &stopped);
         self.running.reloader.front.get_or_init(|| Arc::downgrade(&outbound.front));
+        self.running.commands.connect(&outbound.front);
         if let Some(listener) = metrics {
             tokio::spawn(metrics::serve(listener, self.running.clone()));
         }
@@ -423,6 +428,7 @@ impl Server<'_> {
             self.supervisor.shut_down_guests().await;
         }
         tracing::info!("stopping");
+        self.running.commands.stop();
         self.running.is_serving.store(false, Ordering::Relaxed);
         self.stop.send_replace(true);
         if let Some(serving) = serving {
@@ -473,7 +479,10 @@ impl Server<'_> {
     async fn keep_publishing(&self, publish: Publish<'_>) -> Result<Infallible> {
         let mut changes = self.supervisor.changes();
         let mut key_changes = self.running.root_key.changes();
-        let current = || self.running.root_key.publish(self.supervisor.endpoints());
+        let current = || {
+            self.running.commands.set_endpoints(self.supervisor.endpoints());
+            self.running.root_key.publish(self.supervisor.endpoints())
+        };
         let endpoints = current();
         publish(&endpoints)?;
         crate::systemd::notify_ready();

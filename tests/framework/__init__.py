@@ -7,6 +7,7 @@ A test meets the parts in this order: `Sandbox` owns a folder and the nodes in i
 from .api import Api, log_in, wait_until_available
 from .cluster import Cluster
 from .command import kodiak, psql, run
+from .laptop import Laptop
 from .node import Node
 from .ports import FREE_PORT, ReservedPort
 from .sandbox import Sandbox
@@ -17,6 +18,7 @@ __all__ = [
     "TIMEOUT",
     "Api",
     "Cluster",
+    "Laptop",
     "Node",
     "ReservedPort",
     "Sandbox",

@@ -13,6 +13,7 @@ import pytest
 from .cluster import Cluster
 from .command import psql
 from .file_systems import mounted
+from .laptop import Laptop
 from .node import Node, open_nodes
 from .sandbox import Sandbox
 
@@ -63,6 +64,12 @@ def disk(root: Path, file_system: str) -> Iterator[Callable[..., Path]]:
 def new_node(sandbox: Sandbox) -> Callable[..., Node]:
     """`new_node("n1")` returns a node that has no data yet. Its processes end with the test."""
     return sandbox.new_node
+
+
+@pytest.fixture
+def new_laptop(root: Path) -> Callable[..., Laptop]:
+    """`new_laptop().log_in(node, "laptop")` returns another computer with a profile for that node's cloud."""
+    return lambda name="laptop": Laptop(root / name)
 
 
 @pytest.fixture

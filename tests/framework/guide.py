@@ -98,6 +98,10 @@ class Reader:
         self.varying: list[str] = []
         #: What the user has exported. Each step has a shell of its own, so an `export` in a step does not last.
         self.variables: dict[str, str] = {}
+        #: The command that each shell runs under, such as `ip netns exec NAME`.
+        self.wrapper: tuple[str, ...] = ()
+        #: The reader is on another computer, and has none of the node's settings.
+        self.is_remote = False
 
         #: The home folder, which the readers of one test share.
         self.folder = node.folder.parent / "home"
@@ -129,7 +133,7 @@ class Reader:
 
     def _shell(self, commands: str, check: bool) -> str:
         script = f'exec 2>&1 </dev/null; cd "$HOME"\n{self._real(commands)}'
-        return run("bash", "-c", script, check=check, **self._environment() | self.variables).stdout
+        return run(*self.wrapper, "bash", "-c", script, check=check, **self._environment() | self.variables).stdout
 
     def _real(self, text: str) -> str:
         for example, value in self.values.items():
@@ -140,10 +144,13 @@ class Reader:
         shell = {
             "HOME": str(self.folder),
             "PATH": f"{self.folder / 'bin'}:{Path(sys.executable).parent}:{os.environ['PATH']}",
-            "KODIAK_DATA": str(self.node.folder),
             "AWS_EC2_METADATA_DISABLED": "true",
             "no_proxy": "*",
         }
+        if self.is_remote:
+            return shell | {"XDG_CONFIG_HOME": str(self.folder / ".config"), "XDG_DATA_HOME": str(self.folder / ".local")}
+
+        shell["KODIAK_DATA"] = str(self.node.folder)
         if (self.node.folder / "clouds.yaml").exists():
             shell |= {"OS_CLIENT_CONFIG_FILE": str(self.node.folder / "clouds.yaml"), "OS_CLOUD": "kodiak"}
         if not (self.node.folder / "endpoints.json").exists():

@@ -137,6 +137,9 @@ def test_keys_are_created_revoked_and_explained(photos):
     reader.take(list_keys)
     reader.take(revoke)
 
+    reader.varying.append(r"AKIA\w+")
+    reader.follow("IAM users")
+
     # test_iam_cluster.py runs the guide's commands for this user.
     iam(photos).create_user(UserName="app")
     iam(photos).attach_user_policy(UserName="app", PolicyArn="arn:aws:iam::aws:policy/KodiakS3ReadWriteAccess")

@@ -19,6 +19,7 @@ mod limits;
 mod lockouts;
 mod login;
 mod oauth1;
+mod operators;
 mod password_policy;
 mod passwords;
 mod projects;
@@ -53,6 +54,7 @@ pub use federation::federated_user_id;
 pub use limits::MODEL;
 pub use login::LoginRequest;
 pub use oauth1::{AccessToken, Granted};
+pub use operators::OperatorUser;
 pub use resource::{Resource, insert, update};
 pub use trusts::NewTrust;
 

@@ -1,5 +1,6 @@
-//! The client of the public APIs, for `kodiak launch`, `ssh`, `server` and `volume`. It needs nothing from the node.
+//! The client of the public APIs, for `kodiak launch`, `ssh`, `server` and `volume`.
 
+mod issued;
 mod profile;
 mod session;
 
@@ -9,8 +10,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
+pub use issued::access_of;
 pub use profile::CloudOptions;
-pub use session::{Session, send};
+pub use session::{Session, Trust, send};
 
 const MAX_FILE: u64 = 1 << 20;
 

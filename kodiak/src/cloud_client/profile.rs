@@ -1,4 +1,4 @@
-//! Finds the user's credentials: in `clouds.yaml`, in `OS_*` variables, or in this node's data directory.
+//! Finds the user's credentials: in `clouds.yaml`, in `OS_*` variables, in a profile of `kodiak login`, or at this node.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -6,9 +6,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
+use kodiak_node::command::credentials::{OpenStack, Proof};
 use kodiak_node::config::data;
+use kodiak_node::destination::has_default_node;
+use kodiak_node::profile::pin::Pin;
+use kodiak_node::profile::{self as saved, Profile as SavedProfile, encrypted_url};
 use serde::Deserialize;
 use serde_json::{Value, json};
+
+use super::issued;
 
 /// The cloud's name in the files that Kodiak writes.
 const DEFAULT_CLOUD: &str = "kodiak";
@@ -17,7 +23,7 @@ const DEFAULT_CLOUD: &str = "kodiak";
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Cloud")]
 pub struct CloudOptions {
-    /// A cloud in clouds.yaml. Default: the OS_* variables, then the cloud named kodiak, then this node.
+    /// A cloud in clouds.yaml. Default: the OS_* variables, then a profile, then the cloud named kodiak, then this node.
     #[arg(long, env = "OS_CLOUD", value_name = "NAME")]
     pub os_cloud: Option<String>,
     /// Name or id of the project. Default: that of the credentials.
@@ -26,6 +32,9 @@ pub struct CloudOptions {
     /// Use the administrator's credentials in this data directory.
     #[arg(long)]
     pub data: Option<PathBuf>,
+    /// A profile of `kodiak login`, by name or path. Default: that in `KODIAK_CLIENT_PROFILE`, or the only one.
+    #[arg(long, value_name = "NAME")]
+    pub profile: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -44,6 +53,12 @@ pub struct Profile {
     pub cacert: Option<PathBuf>,
     verify: Option<bool>,
     insecure: Option<bool>,
+    /// Set for a profile of `kodiak login`, whose connections are all encrypted.
+    #[serde(skip)]
+    pub pin: Option<Pin>,
+    /// The data directory of the node that has issued the token, and can issue another.
+    #[serde(skip)]
+    pub issuer: Option<PathBuf>,
 }
 
 #[derive(Default, Deserialize)]
@@ -103,10 +118,50 @@ fn search(files: Vec<PathBuf>, name: &str) -> Result<Option<Profile>> {
     Ok(None)
 }
 
+fn node_folder() -> PathBuf {
+    variable("KODIAK_DATA").map_or_else(data::default_folder, PathBuf::from)
+}
+
+/// Whether `kodiak env` has set OpenStack's variables. They would reach the same cloud, but without the profile's TLS.
+fn are_variables_of_a_profile(named: Option<String>) -> bool {
+    let Some(id) = variable("OS_APPLICATION_CREDENTIAL_ID") else { return false };
+    let mut profiles =
+        saved::names().into_iter().chain(named).filter_map(|name| SavedProfile::load(&name).ok());
+    profiles.any(|profile| saved::openstack_id(&profile.access_key) == id)
+}
+
 impl CloudOptions {
+    /// The profile of `kodiak login` that applies. A flag wins over a variable, and OpenStack's variables over Kodiak's.
+    fn saved_profile(&self) -> Result<Option<SavedProfile>> {
+        if let Some(name) = &self.profile {
+            ensure!(
+                self.data.is_none() && self.os_cloud == std::env::var("OS_CLOUD").ok(),
+                "--profile cannot be combined with --data or --os-cloud"
+            );
+            return SavedProfile::load(name).map(Some);
+        }
+
+        let named = variable("KODIAK_CLIENT_PROFILE");
+        let has_variables =
+            ["OS_AUTH_URL", "OS_CLIENT_CONFIG_FILE"].into_iter().any(|name| variable(name).is_some());
+        let has_other = self.data.is_some()
+            || self.os_cloud.as_ref().is_some_and(|name| !name.is_empty())
+            || has_variables && !are_variables_of_a_profile(named.clone());
+        match named {
+            _ if has_other => Ok(None),
+            Some(name) => SavedProfile::load(&name).map(Some),
+            None if has_default_node() && !has_variables => Ok(None),
+            None => SavedProfile::only(),
+        }
+    }
+
     pub fn profile(&self) -> Result<Profile> {
+        if let Some(saved) = self.saved_profile()? {
+            return Profile::of_saved(&saved);
+        }
         if let Some(folder) = &self.data {
-            return Profile::in_file(&folder.join("clouds.yaml"), DEFAULT_CLOUD);
+            return Profile::of_node(folder)
+                .or_else(|_| Profile::in_file(&folder.join("clouds.yaml"), DEFAULT_CLOUD));
         }
         let named = self.os_cloud.as_deref().filter(|name| !name.is_empty());
         let mut profile = match named {
@@ -142,18 +197,62 @@ impl Profile {
         })
     }
 
+    fn issued(OpenStack { auth_url, proof }: OpenStack) -> Profile {
+        let mut auth = Auth { auth_url: Some(auth_url), ..Auth::default() };
+        match proof {
+            Proof::Token { id, project_id } => {
+                auth.token = Some(id.expose().to_owned());
+                auth.project_id = Some(project_id);
+            }
+            Proof::ApplicationCredential { id, secret } => {
+                auth.application_credential_id = Some(id);
+                auth.application_credential_secret = Some(secret.expose().to_owned());
+            }
+        }
+        Profile { auth, ..Profile::default() }
+    }
+
+    fn of_saved(saved: &SavedProfile) -> Result<Profile> {
+        let issued = Profile::issued(issued::of_profile(saved)?);
+        let cacert = Some(saved.ca_file()).filter(|file| file.exists());
+        Ok(Profile { pin: Some(saved.pin.clone()), cacert, ..issued })
+    }
+
+    /// The administrator's token, which needs no password.
+    pub fn of_node(folder: &Path) -> Result<Profile> {
+        let (openstack, cacert) = issued::of_local_node(folder)?;
+        Ok(Profile { issuer: Some(folder.to_owned()), cacert, ..Profile::issued(openstack) })
+    }
+
+    /// The cloud with this name in the usual files, or else this machine's node.
+    fn found(name: &str) -> Result<Option<Profile>> {
+        if let Some(profile) = search(search_path("clouds"), name)? {
+            return Ok(Some(profile));
+        }
+        match (name == DEFAULT_CLOUD).then(|| Profile::of_node(&node_folder())) {
+            Some(Ok(profile)) => Ok(Some(profile)),
+            _ => search(vec![node_folder().join("clouds.yaml")], name),
+        }
+    }
+
+    /// The URL to use for one that the cloud has published.
+    pub fn reachable(&self, url: &str) -> Result<String> {
+        if self.pin.is_some() { encrypted_url(url) } else { Ok(url.to_owned()) }
+    }
+
     fn named(name: &str) -> Result<Profile> {
-        let node =
-            variable("KODIAK_DATA").map_or_else(data::default_folder, PathBuf::from).join("clouds.yaml");
         let mut profile = match variable("OS_CLIENT_CONFIG_FILE") {
             Some(file) => Profile::in_file(Path::new(&file), name)?,
-            None => search([search_path("clouds"), vec![node]].concat(), name)?.with_context(|| {
+            None => Profile::found(name)?.with_context(|| {
                 format!(
-                    "found no credentials for the cloud {name:?}: download clouds.yaml from the dashboard's Account \
-                     page to ~/.config/openstack/, set the OS_* variables, or use --os-cloud or --data"
+                    "found no credentials for the cloud {name:?}: run `kodiak login`, download clouds.yaml from the \
+                     dashboard's Account page to ~/.config/openstack/, set the OS_* variables, or use --os-cloud or --data"
                 )
             })?,
         };
+        if profile.issuer.is_some() {
+            return Ok(profile);
+        }
         let secure =
             variable("OS_CLIENT_SECURE_FILE").map_or_else(|| search_path("secure"), |it| vec![it.into()]);
         let (secrets, auth) = (search(secure, name)?.unwrap_or_default().auth, &mut profile.auth);
@@ -185,7 +284,7 @@ impl Profile {
     /// Keystone's URL, with `/v3`.
     pub fn identity_url(&self) -> Result<String> {
         let url = self.auth.auth_url.as_deref().context("the credentials have no auth_url")?;
-        Ok(format!("{}/v3", url.trim().trim_end_matches('/').trim_end_matches("/v3")))
+        Ok(format!("{}/v3", self.reachable(url.trim())?.trim_end_matches('/').trim_end_matches("/v3")))
     }
 
     /// The `auth` of a token request. It asks for a missing password on the terminal.

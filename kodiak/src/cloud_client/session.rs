@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::BoxFuture;
 use kodiak_launch::{Cloud, Error, Named, Request, Service, Transport};
+use kodiak_node::profile::pin::Pin;
 use parking_lot::Mutex;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::profile::{CloudOptions, Profile};
@@ -25,6 +26,29 @@ pub struct Session {
     token: Mutex<String>,
     project: Named,
     catalog: Vec<CatalogEntry>,
+}
+
+/// How a client recognises the cloud.
+#[derive(Serialize, Deserialize)]
+pub struct Trust {
+    ca_file: Option<PathBuf>,
+    pin: Option<Pin>,
+}
+
+impl Trust {
+    fn of(profile: &Profile) -> Trust {
+        Trust { ca_file: profile.cacert.clone(), pin: profile.pin.clone() }
+    }
+
+    pub fn client(&self) -> Result<Client> {
+        if let Some(pin) = &self.pin {
+            return pin.client(self.ca_file.as_deref());
+        }
+        // The client's own error would not name the file.
+        self.ca_file.as_deref().map(super::read_file).transpose()?;
+        let client = kodiak_service::client::client(self.ca_file.as_deref()).ok();
+        client.context("cannot load the certificate authority: cacert must be a PEM file")
+    }
 }
 
 #[derive(Deserialize)]
@@ -105,15 +129,16 @@ impl Session {
     /// Logs in, and fails if the cloud lacks `service`.
     pub async fn open_for(service: Service, options: &CloudOptions) -> Result<Arc<Session>> {
         let profile = options.profile()?;
-        // The client's own error would not name the file.
-        profile.cacert.as_deref().map(super::read_file).transpose()?;
-        let client = kodiak_service::client::client(profile.cacert.as_deref()).ok();
-        let client = client.context("cannot load the certificate authority: cacert must be a PEM file")?;
+        let client = Trust::of(&profile).client()?;
         let mut auth = profile.token_request()?;
         let (mut secret, mut token) = authenticate(&client, &profile, &auth).await?;
         if let Some(wanted) = &options.project {
             let is_wanted = |project: &Named| project.id == *wanted || project.name == *wanted;
             if !token.project.as_ref().is_some_and(is_wanted) {
+                ensure!(
+                    profile.pin.is_none(),
+                    "a profile works only in the administrators' project. For {wanted:?}, use its clouds.yaml"
+                );
                 let request = client.get(format!("{}/auth/projects", profile.identity_url()?));
                 let Projects { mut projects } =
                     send(request.header("x-auth-token", &secret)).await?.json().await?;
@@ -143,8 +168,8 @@ impl Session {
         self.token.lock().clone()
     }
 
-    pub fn ca_file(&self) -> Option<PathBuf> {
-        self.profile.cacert.clone()
+    pub fn trust(&self) -> Trust {
+        Trust::of(&self.profile)
     }
 
     /// A service's URL, with the API's version.
@@ -165,7 +190,18 @@ impl Session {
             "network" => "/v2.0",
             _ => "",
         };
-        Ok(format!("{}{version}", endpoint.url.trim_end_matches('/').trim_end_matches(version)))
+        let url = self.profile.reachable(&endpoint.url);
+        let url = url.map_err(|error| Error::new(StatusCode::BAD_GATEWAY, error.to_string()))?;
+        Ok(format!("{}{version}", url.trim_end_matches('/').trim_end_matches(version)))
+    }
+
+    /// Logs in again. A node's token cannot outlive itself, so the node issues another.
+    async fn renew(&self) -> Result<String> {
+        let mut auth = self.auth.clone();
+        if let Some(folder) = &self.profile.issuer {
+            auth["identity"] = Profile::of_node(folder)?.token_request()?["identity"].take();
+        }
+        Ok(authenticate(&self.client, &self.profile, &auth).await?.0)
     }
 
     async fn attempt(&self, request: &Request) -> Result<Vec<u8>, Error> {
@@ -192,8 +228,7 @@ impl Transport for Session {
         Box::pin(async move {
             match self.attempt(&request).await {
                 Err(error) if error.status == StatusCode::UNAUTHORIZED => {
-                    let (secret, _) =
-                        authenticate(&self.client, &self.profile, &self.auth).await.map_err(|_| error)?;
+                    let secret = self.renew().await.map_err(|_| error)?;
                     *self.token.lock() = secret;
                     self.attempt(&request).await
                 }

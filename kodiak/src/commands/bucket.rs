@@ -6,10 +6,13 @@ mod rewind;
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use hyper::Method;
+use kodiak_node::command::bucket::Quota;
 use kodiak_node::output::say;
 use kodiak_node::s3_client::Target;
 use kodiak_proxy::observe::printable;
 use serde::{Deserialize, Serialize};
+
+use crate::invocation::Invocation;
 
 /// See `kodiak bucket --help`.
 #[derive(Subcommand, Debug)]
@@ -31,6 +34,7 @@ pub enum BucketCommand {
         #[arg(long)]
         json: bool,
     },
+    Quota(Invocation<Quota>),
     /// Return a versioned bucket or prefix to how it was at a point in time. Without --apply, it is a dry run.
     Rewind(rewind::Rewind),
     /// Change a bucket's storage policy, and move its objects there while clients keep working.
@@ -62,6 +66,7 @@ struct Bucket {
 /// Runs the command.
 pub fn run(command: BucketCommand) -> Result<()> {
     match command {
+        BucketCommand::Quota(command) => command.run()?,
         BucketCommand::Rewind(arguments) => rewind::run(arguments)?,
         BucketCommand::Move(arguments) => moves::run(arguments)?,
         BucketCommand::Create { name, target } => {

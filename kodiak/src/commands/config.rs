@@ -2,17 +2,19 @@
 
 mod listeners;
 mod services;
-mod show;
 mod storage;
 
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
+use kodiak_node::command::config::{Reload, Show};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::layout::Shortfall;
 use kodiak_node::output::{complain, say};
+
+use crate::invocation::Invocation;
 
 const CHECK: &str = "Example: kodiak config check /etc/kodiak/kodiak.toml
 Lists every problem that would stop the node from starting, and exits with 1 if there is one. Conditions that
@@ -22,8 +24,6 @@ end or other node is contacted.";
 const SHOW: &str = "Example: kodiak config | grep remote
 Without a subcommand, this prints each setting with its source, and hides secrets. Later sources win: kodiak.toml,
 kodiak.d/*.toml, the directories of KODIAK_CONFIG_DIRS, and variables such as KODIAK__PROXY__S3__REGION.";
-const RELOAD: &str = "Example: kodiak config reload
-Other changes need a restart, and are listed. If any setting is invalid, nothing changes. Run it on each node.";
 
 /// See `kodiak config --help`.
 #[derive(Args, Debug)]
@@ -32,14 +32,12 @@ pub struct Config {
     #[command(subcommand)]
     command: Option<ConfigCommand>,
     #[command(flatten)]
-    options: show::Options,
+    show: Invocation<Show>,
 }
 
 #[derive(Subcommand, Debug)]
 enum ConfigCommand {
-    /// Apply changed remotes, issuers, webhooks, rate limits and the log level to the running node.
-    #[command(after_help = RELOAD)]
-    Reload(show::Options),
+    Reload(Invocation<Reload>),
     /// Validate a configuration file, with its rings, devices, keys, listen addresses and services.
     #[command(after_help = CHECK)]
     Check {
@@ -68,8 +66,8 @@ impl Findings {
 /// Runs the command.
 pub fn run(arguments: Config) -> Result<()> {
     match arguments.command {
-        None => show::show(&arguments.options),
-        Some(ConfigCommand::Reload(options)) => show::reload(&options),
+        None => arguments.show.run(),
+        Some(ConfigCommand::Reload(command)) => command.run(),
         Some(ConfigCommand::Check { file, data }) => check(file, data),
     }
 }

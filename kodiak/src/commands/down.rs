@@ -48,7 +48,7 @@ pub fn run(arguments: Down) -> Result<()> {
         {
             complain(format_args!("Warning: correct the settings before the next start: {error:#}"));
         }
-        super::node::may_stop::warn_before_stop(&folder);
+        kodiak_node::command::node::may_stop::warn_before_stop(&folder);
     }
 
     let host_settings = host_settings(&folder);

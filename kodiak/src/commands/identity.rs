@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use clap::Subcommand;
 use kodiak_auth::Secret;
+use kodiak_node::command::identity::Rotate;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::control_plane::backup::{self, Backups};
@@ -14,6 +15,8 @@ use kodiak_node::output::say;
 use kodiak_node::recovery::lost_disks;
 use kodiak_node::{audit, operator};
 use kodiak_volume::BackendSettings;
+
+use crate::invocation::Invocation;
 
 /// See `kodiak identity --help`.
 #[derive(Subcommand, Debug)]
@@ -26,15 +29,8 @@ KODIAK_ADMIN_PASSWORD sets the password of a new admin user. If unset, a random 
         #[arg(long, env = "KODIAK_CONFIG")]
         config: PathBuf,
     },
-    /// Replace the token encryption keys, which immediately revokes all identity tokens on all nodes.
-    #[command(after_help = "Example: kodiak identity rotate --config /srv/kodiak/kodiak.toml
-Users must log in again; passwords and access keys remain valid. A removed node also has the database
-password: change it first, and update database.url in each kodiak.toml.")]
-    Rotate {
-        /// Path to the configuration file.
-        #[arg(long, env = "KODIAK_CONFIG")]
-        config: PathBuf,
-    },
+    #[command(mut_arg("config", |config| config.env("KODIAK_CONFIG")))]
+    Rotate(Invocation<Rotate>),
     /// Restore the control plane's SQLite database from a backup and revoke all identity tokens. Stop Kodiak
     /// first.
     #[command(after_help = "Examples:
@@ -61,7 +57,7 @@ deployment must never run again.")]
 pub fn run(command: IdentityCommand) -> Result<()> {
     match command {
         IdentityCommand::Bootstrap { config } => bootstrap(&config),
-        IdentityCommand::Rotate { config } => rotate(&config),
+        IdentityCommand::Rotate(command) => command.run(),
         IdentityCommand::Restore { data, copy, from } => {
             restore(&data.unwrap_or_else(data::default_folder), copy, from)
         }
@@ -116,17 +112,6 @@ pub fn mark_empty_backends(settings: &Settings) -> Result<()> {
             std::fs::write(&marker, "").with_context(|| format!("cannot create {}", marker.display()))?;
         }
     }
-    Ok(())
-}
-
-fn rotate(config: &Path) -> Result<()> {
-    let settings = Settings::load(config)?;
-    operator::runtime()?.block_on(async {
-        let database = binding::open_for_command(&settings).await?;
-        let ended = identity::open(&settings, database).await?.end_all_tokens().await;
-        audit::report(&settings, "RotateTokenKeys", "", ended).context("cannot rotate the keys")
-    })?;
-    say!("Revoked all tokens.");
     Ok(())
 }
 

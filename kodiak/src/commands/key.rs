@@ -2,19 +2,19 @@
 
 mod check;
 mod explain;
-mod root;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use hyper::Method;
-use kodiak_node::config::settings::units;
+use kodiak_node::command::root_key::{Root, parse_time};
 use kodiak_node::output::say;
 use kodiak_node::s3_client::Target;
 use kodiak_proxy::s3::{KEYS_ROUTE, KeyLimits, LimitedKey};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+
+use crate::invocation::Invocation;
 
 const CREATE: &str = "Examples:
   kodiak key create --bucket backups --name restic --expires 90d
@@ -46,9 +46,7 @@ pub enum KeyCommand {
     /// List the Deny statements that match nobody, and the imported keys that a configured key hides.
     #[command(after_help = check::HELP)]
     Check(Common),
-    /// Show when the old root key pair ends, or end it earlier.
-    #[command(after_help = root::HELP)]
-    Root(root::Root),
+    Root(Invocation<Root>),
 }
 
 /// The options of every `kodiak key` and `kodiak keyring credentials` command.
@@ -96,15 +94,7 @@ struct Expiring<T> {
 }
 
 fn parse_expiry(text: &str) -> Result<String> {
-    let absolute = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok();
-    let relative = || {
-        let seconds = OffsetDateTime::now_utc().unix_timestamp().checked_add(units::seconds(text).ok()?)?;
-        OffsetDateTime::from_unix_timestamp(seconds).ok()
-    };
-    let time = absolute(text).or_else(|| absolute(&format!("{text}T00:00:00Z"))).or_else(relative);
-    let expected =
-        "expected a duration in s, m, h, d or w, a date such as 2030-01-31, or 2030-01-31T12:00:00Z";
-    Ok(time.context(expected)?.format(&Rfc3339)?)
+    Ok(parse_time(text)?.format(&Rfc3339)?)
 }
 
 /// Runs the command.
@@ -113,7 +103,7 @@ pub fn run(command: KeyCommand) -> Result<()> {
         KeyCommand::Create(arguments) => create(arguments),
         KeyCommand::List(common) => list(&common),
         KeyCommand::Explain(arguments) => explain::run(arguments),
-        KeyCommand::Root(arguments) => root::run(arguments),
+        KeyCommand::Root(command) => command.run(),
         KeyCommand::Check(common) => check::run(&common),
         KeyCommand::Revoke { access_key, common } => {
             common.target.call(Method::DELETE, KEYS_ROUTE, &access_key, Vec::new())?;

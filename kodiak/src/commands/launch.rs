@@ -229,6 +229,7 @@ impl Launch {
         let private = public.map(|file| file.with_extension("")).filter(|file| file.exists());
         let options = [
             ("--os-cloud", self.cloud.os_cloud.as_ref().map(shell_word)),
+            ("--profile", self.cloud.profile.as_ref().map(shell_word)),
             ("--project", self.cloud.project.as_ref().map(shell_word)),
             ("--data", self.cloud.data.as_ref().map(shell_word)),
             ("-i", private.map(shell_word)),

@@ -1,10 +1,10 @@
 //! One file for each command.
 
 pub mod addresses;
+pub mod admin;
 pub mod apply;
 pub mod audit;
 pub mod bucket;
-pub mod check;
 pub mod checkpoint;
 pub mod clock;
 pub mod cluster;
@@ -16,6 +16,7 @@ pub mod device;
 pub mod doctor;
 pub mod down;
 pub mod enable;
+pub mod env;
 pub mod health;
 pub mod host;
 pub mod identity;
@@ -24,6 +25,7 @@ pub mod key;
 pub mod keyring;
 pub mod lan;
 pub mod launch;
+pub mod login;
 pub mod logs;
 pub mod manpages;
 pub mod node;
@@ -34,8 +36,7 @@ pub mod replication;
 pub mod ring;
 pub mod run;
 pub mod server;
-mod space;
 pub mod ssh;
-pub mod status;
 pub mod up;
+pub mod user;
 pub mod volume;

@@ -1,239 +1,32 @@
 //! `kodiak node`: machines that leave a cluster.
 
 mod abandon;
-pub(super) mod may_stop;
 
-use std::path::{Path, PathBuf};
+use anyhow::Result;
+use clap::Subcommand;
+use kodiak_node::command::node;
 
-use anyhow::{Result, ensure};
-use clap::{Args, Subcommand};
-use kodiak_cluster::{Change, ClusterMap, Member, MemberState, change};
-use kodiak_node::config::data;
-use kodiak_node::config::endpoints::shell_word;
-use kodiak_node::config::settings::Settings;
-use kodiak_node::health::UnlistedLoss;
-use kodiak_node::object_plane::last_copy::{Departure, FORCE};
-use kodiak_node::operator::Operator;
-use kodiak_node::output::say;
-
-use super::space::SpaceCheck;
-
-const DRAIN: &str = "Example: kodiak node drain n2 --data /srv/kodiak
-Sets the weight of the node's devices to 0. When `kodiak cluster watch` has finished,
-run `kodiak node remove n2`.";
-const REMOVE: &str = "Examples:
-  kodiak node remove n2 --data /srv/kodiak            a drained node
-  kodiak node remove n2 --data /srv/kodiak --force    a lost node; its data is rebuilt from other replicas";
-const REPLACE: &str = "Example: kodiak node replace n2 n4 --data /srv/kodiak
-n4 must have joined already. It replaces n2 immediately, or at its first start if it has never run.
-If n2 has failed, and other nodes have its data, it is removed. Otherwise it is drained:
-run `kodiak node remove n2` afterwards.
-If n2 has lost all its disks, `kodiak node replace n2 n2` lets an empty node join under the same name.";
+use crate::invocation::Invocation;
 
 /// See `kodiak node --help`.
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
-    /// Check whether reads and writes would go on without a node.
-    #[command(after_help = may_stop::EXAMPLES)]
-    MayStop(may_stop::MayStop),
-    /// Move all data off a node.
-    #[command(after_help = DRAIN)]
-    Drain(Named),
-    /// Remove a node from the cluster and revoke its certificate.
-    #[command(after_help = REMOVE)]
-    Remove(Remove),
-    /// Replace a node with another node.
-    #[command(after_help = REPLACE)]
-    Replace(Replace),
+    MayStop(Invocation<node::may_stop::MayStop>),
+    Drain(Invocation<node::Drain>),
+    Remove(Invocation<node::Remove>),
+    Replace(Invocation<node::Replace>),
     /// Remove permanently lost nodes from a cluster that has lost its quorum with them.
     #[command(after_help = abandon::EXAMPLES)]
     Abandon(abandon::Abandon),
 }
 
-/// A machine.
-#[derive(Args, Debug)]
-pub struct Named {
-    /// Node name.
-    name: String,
-    #[command(flatten)]
-    space: SpaceCheck,
-    /// Data directory of the local node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
-    #[arg(long, env = "KODIAK_DATA")]
-    data: Option<PathBuf>,
-}
-
-/// See [`NodeCommand::Remove`].
-#[derive(Args, Debug)]
-pub struct Remove {
-    #[command(flatten)]
-    node: Named,
-    /// Remove the node even if it still holds partitions. Its replicas are lost.
-    #[arg(long)]
-    force: bool,
-}
-
-/// See [`NodeCommand::Replace`].
-#[derive(Args, Debug)]
-pub struct Replace {
-    /// Name of the node to replace.
-    old: String,
-    /// Name of the replacement node.
-    new: String,
-    /// Give up a node that is down even if it may hold the only copy of some data.
-    #[arg(long)]
-    force: bool,
-    #[command(flatten)]
-    space: SpaceCheck,
-    /// Data directory of the local node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
-    #[arg(long, env = "KODIAK_DATA")]
-    data: Option<PathBuf>,
-}
-
 /// Runs the command.
 pub fn run(command: NodeCommand) -> Result<()> {
-    let leaving = match &command {
-        NodeCommand::Drain(Named { name, .. }) | NodeCommand::Replace(Replace { old: name, .. }) => {
-            Some(name.clone())
-        }
-        _ => None,
-    };
-    let (change, name, space, data) = match command {
-        NodeCommand::MayStop(arguments) => return may_stop::run(arguments),
-        NodeCommand::Abandon(arguments) => return abandon::run(arguments),
-        NodeCommand::Drain(Named { name, space, data }) => {
-            (Change::Drain { name: name.clone() }, name, space, data)
-        }
-        NodeCommand::Remove(Remove { node: Named { name, space, data }, force }) => {
-            (Change::Remove { name: name.clone(), force }, name, space, data)
-        }
-        NodeCommand::Replace(Replace { old, new, force, space, data }) => {
-            let folder = data.clone().unwrap_or_else(data::default_folder);
-            let change = match force {
-                true if old == new => Change::vacate(&old),
-                true => Change::Replace { old, new: new.clone() },
-                false => checked_replacement(&folder, &old, &new)?,
-            };
-            (change, new, space, data)
-        }
-    };
-
-    let folder = data.unwrap_or_else(data::default_folder);
-    let mut operator = Operator::open(&folder)?;
-    space.before_change(&folder, &change)?;
-    UnlistedLoss::record_with(unlisted_loss(&folder, &change)?, || operator.change(change))?;
-    let map = operator.map();
-    let held = change::partitions_of(map, &name)?;
-    match map.member(&name) {
-        Some(_) => say!("Map {}: {name} is assigned {held} partitions.", map.epoch),
-        None => say!("Map {}: {name} was removed from the cluster.{}", map.epoch, knew(&folder)),
-    }
-    if leaving.as_ref() == Some(&name) {
-        warn_of_shared_replicas(map);
-    }
-    match leaving.and_then(|old| map.member(&old)) {
-        Some(old) if old.is_vacant() && old.name == name => {
-            say!("An empty node can now join as {name}, with the same number of devices.");
-        }
-        Some(Member { name: old, state: MemberState::Draining, .. }) if is_down(&operator, old) => {
-            say!(
-                "{old} is down, and `kodiak cluster watch` will wait for it. Start it if you can.\n\
-                 If it is permanently lost, run `kodiak node remove {old}`, which succeeds once the other nodes have its data."
-            );
-        }
-        Some(Member { name: old, state: MemberState::Draining, .. }) => {
-            say!(
-                "Keep {old} running until `kodiak node remove {old}` succeeds, which confirms that its data \
-             has been copied."
-            );
-        }
-        Some(old) if old.is_stateless() && old.name == name => {
-            say!("{name} has no devices, so `kodiak node remove {name}` can run now.");
-        }
-        Some(Member { name: old, .. }) => {
-            say!("Now start {name}. {old} will then be drained, or removed if it has failed.")
-        }
-        None => {}
-    }
-    say!("{}", watch_hint(&folder));
-    Ok(())
-}
-
-fn is_down(operator: &Operator, name: &str) -> bool {
-    let mut statuses = operator.map().members.iter().zip(operator.statuses());
-    statuses.any(|(member, status)| member.name == name && status.is_err())
-}
-
-fn unlisted_loss(folder: &Path, change: &Change) -> Result<Option<UnlistedLoss>> {
-    let settings = Settings::load(&folder.join(data::CONFIG))?;
-    Ok(match change {
-        Change::Remove { name, force: true } => UnlistedLoss::predict_for_removal(folder, &settings, name),
-        Change::Replace { old, new } => {
-            let old = if *change == Change::vacate(new) { new } else { old };
-            UnlistedLoss::predict_for_nodes(folder, &settings, std::slice::from_ref(old))
-        }
-        _ => None,
-    })
-}
-
-/// The cluster drains a node that works, but drops any other at once.
-fn checked_replacement(folder: &Path, old: &str, new: &str) -> Result<Change> {
-    let mut operator = Operator::open(folder)?;
-    operator.refresh()?;
-    let statuses = operator.statuses();
-    let has_failed = |name: &str| {
-        operator.map().members.iter().zip(&statuses).any(|(member, status)| {
-            let works = status.as_ref().is_ok_and(|it| it.devices.iter().any(|device| !device.failed));
-            member.name == name && !member.devices.is_empty() && !works
-        })
-    };
-
-    let has_started = |name: &str| operator.map().member(name).map(Member::has_started);
-    let is_swapped = has_started(old) == Some(false) && has_started(new) == Some(true) && has_failed(new);
-    ensure!(
-        !is_swapped,
-        "{old} has never run, and {new} is down. Name the old node first: kodiak node replace {new} {old}"
-    );
-    if has_failed(old) {
-        Departure::of_node(old).check_from_command(&Settings::load(&folder.join(data::CONFIG))?, FORCE)?;
-    }
-    if old == new {
-        return Ok(Change::vacate(old));
-    }
-    let map = operator.map();
-    let has_devices = map.member(old).is_some_and(|member| !member.devices.is_empty());
-    Ok(match has_devices && map.member(new).is_some_and(|member| !member.has_started()) {
-        true => Change::replace_after_check(old, new),
-        false => Change::Replace { old: old.to_owned(), new: new.to_owned() },
-    })
-}
-
-fn warn_of_shared_replicas(map: &ClusterMap) {
-    let stays = |member: &&Member| member.state != MemberState::Draining && !member.is_stateless();
-    let nodes = map.active().filter(stays).count();
-    let replicas = map.rings().map(|(_, _, replicas)| usize::from(replicas)).max().unwrap_or_default();
-    // Three nodes keep a majority of five or more replicas.
-    if nodes < replicas.min(3) {
-        say!(
-            "Warning: fewer nodes ({nodes}) than replicas ({replicas}) remain, so losing one node can end a quorum. \
-             Add a node."
-        );
-    }
-}
-
-/// The last line of a command that starts moving data.
-pub fn watch_hint(folder: &Path) -> String {
-    format!("Follow the progress with: kodiak cluster watch --data {}", shell_word(folder))
-}
-
-/// What a machine that has left may still know, and what to do about it.
-fn knew(folder: &Path) -> String {
-    let config = folder.join(data::CONFIG);
-    match Settings::load(&config) {
-        Ok(Settings { identity: Some(_), .. }) => format!(
-            "\nThe node had the token encryption keys and the identity database password. If you no longer \
-             control it,\nchange that password, then run: kodiak identity rotate --config {}",
-            config.display()
-        ),
-        _ => String::new(),
+    match command {
+        NodeCommand::MayStop(command) => command.run(),
+        NodeCommand::Drain(command) => command.run(),
+        NodeCommand::Remove(command) => command.run(),
+        NodeCommand::Replace(command) => command.run(),
+        NodeCommand::Abandon(arguments) => abandon::run(arguments),
     }
 }

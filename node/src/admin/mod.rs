@@ -2,6 +2,7 @@
 
 mod actions;
 mod capacity;
+pub mod commands;
 mod nodes;
 pub mod signed;
 mod views;

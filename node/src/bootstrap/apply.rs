@@ -197,8 +197,8 @@ impl Task {
 
         let changes = report.changes().len();
         if changes > 0 {
-            let uid = rustix::process::getuid().as_raw();
-            audit::record_command(uid, ("ApplyFile", self.path.display().to_string()), Ok(true)).await;
+            let user = format!("uid:{}", rustix::process::getuid().as_raw());
+            audit::record_command(&user, ("ApplyFile", self.path.display().to_string()), Ok(true)).await;
         }
         for change in report.changes() {
             tracing::info!(change, "applying the file");

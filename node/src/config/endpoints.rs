@@ -153,6 +153,15 @@ pub fn shell_word(path: impl AsRef<Path>) -> String {
     if is_plain { text.into_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
+/// The option with which a suggested command reaches this node. A caller on another computer needs none.
+pub(crate) fn data_option(folder: &Path) -> String {
+    if crate::output::redirect::is_remote() {
+        String::new()
+    } else {
+        format!(" --data {}", shell_word(folder))
+    }
+}
+
 /// Takes the endpoints away when the store stops.
 pub fn remove(data: &Path) -> Result<()> {
     match std::fs::remove_file(data.join(FILE)) {

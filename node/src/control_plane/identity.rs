@@ -291,6 +291,14 @@ impl Login {
         Some(Login::new(settings, folder, url, password.to_owned()))
     }
 
+    /// Puts a new password into the data folder's files. Returns false if it has none.
+    pub(crate) fn replace_password(settings: &Settings, folder: &Path, password: &str) -> Result<bool> {
+        let text = std::fs::read_to_string(folder.join(OPENRC)).unwrap_or_default();
+        let url = text.lines().find_map(|line| line.strip_prefix("export OS_AUTH_URL=")?.strip_suffix("/v3"));
+        let Some(url) = url else { return Ok(false) };
+        Login::new(settings, folder, url, password.to_owned()).save(folder, settings.ca_file()).map(|()| true)
+    }
+
     /// Writes only the files that differ, so that a start works on a full disk.
     fn save(&self, folder: &Path, ca_file: Option<&Path>) -> Result<()> {
         for (name, text) in [(OPENRC, self.openrc(ca_file)), (CLOUDS, self.clouds_yaml(ca_file))] {

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use hyper::StatusCode;
 use hyper::header::{CONNECTION, RETRY_AFTER};
 use kodiak_compute::ProcessRole;
-use kodiak_listener::{Listener, Transport};
+use kodiak_listener::{Listener, PinnedTls, Transport};
 use kodiak_service::serve::{self, ServerSettings};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -42,6 +42,7 @@ struct Socket {
 pub struct Listeners {
     sockets: BTreeMap<&'static str, Socket>,
     transport: Transport,
+    pinned: PinnedTls,
 }
 
 /// With the api role, the address of each service. A volume worker without that role gets only a loopback listener,
@@ -72,7 +73,7 @@ async fn bind(key: &str, address: SocketAddr) -> Result<TcpListener> {
 
 impl Listeners {
     /// Binds the services' addresses, and checks that their secondary addresses are free.
-    pub async fn bind(settings: &Settings, transport: &Transport) -> Result<Listeners> {
+    pub async fn bind(settings: &Settings, transport: &Transport, pinned: PinnedTls) -> Result<Listeners> {
         let mut reserved = Vec::new();
         for (key, address) in secondary_addresses(settings) {
             reserved.push(bind(key, address).await?);
@@ -87,7 +88,7 @@ impl Listeners {
             let url = public_url.unwrap_or_else(|| settings.url(bound));
             sockets.insert(section, Socket { socket, renamed: is_renamed.then_some(bound), local_url, url });
         }
-        Ok(Listeners { sockets, transport: transport.clone() })
+        Ok(Listeners { sockets, transport: transport.clone(), pinned })
     }
 
     /// The URL that clients use for a section, if it has a listener.
@@ -111,7 +112,8 @@ impl Listeners {
         let Some(Socket { socket, url, .. }) = self.sockets.get(section) else { return Ok(None) };
         let socket = socket.try_clone().and_then(TcpListener::from_std);
         let socket = socket.with_context(|| format!("cannot use the socket of {section}.listen"))?;
-        Ok(Some(Bound { listener: Listener::new(socket, self.transport.clone()), url: url.clone() }))
+        let listener = Listener::new(socket, self.transport.clone()).with_pinned(self.pinned.clone());
+        Ok(Some(Bound { listener, url: url.clone() }))
     }
 
     /// Responds to every request with 503, until the future is dropped.

@@ -57,6 +57,8 @@ pub(crate) struct FactSources<'a> {
     pub traffic: &'a History,
     pub control_plane: &'a watch::Receiver<State>,
     pub is_member: bool,
+    /// The problems of parts that come above this module.
+    pub findings: Vec<Finding>,
 }
 
 impl Monitor {
@@ -87,6 +89,7 @@ impl Monitor {
             findings: vec![unknown("its settings and certificates", error.to_string())],
             ..Facts::default()
         });
+        facts.findings.extend(node.findings);
         facts.reload_error = node.reloader.error();
         facts.traffic = node.traffic.by_minute();
         facts.findings.extend(node.reloader.finding().into_iter().chain(node.root_key.finding()));

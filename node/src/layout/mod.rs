@@ -15,7 +15,7 @@ use kodiak_storage_api::{Placement, Policy, Protection, Tolerance};
 use serde::Serialize;
 
 use crate::config::data;
-use crate::config::endpoints::shell_word;
+use crate::config::endpoints::data_option;
 use crate::config::settings::Settings;
 use crate::disks;
 use crate::disks::indexes::{self, IndexFileSystems};
@@ -222,9 +222,9 @@ impl Shortfall {
             let records = if only_records { " --records" } else { "" };
             format!(
                 "Buckets, listings or internal data survive fewer failures than policy {strongest}. With the node \
-                 running, run: kodiak cluster set-replicas {replicas}{records} --policy {} --data {}",
+                 running, run: kodiak cluster set-replicas {replicas}{records} --policy {}{}",
                 policies.join(" --policy "),
-                shell_word(folder)
+                data_option(folder)
             )
         }))
     }

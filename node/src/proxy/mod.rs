@@ -19,6 +19,7 @@ use kodiak_service::context::Verifier;
 use tokio::sync::watch;
 
 use self::dashboard::KeyDashboard;
+use crate::admin::commands::Commands;
 use crate::config::endpoints::{S3, Swift};
 use crate::config::public_name::published;
 use crate::config::settings::Settings;
@@ -67,6 +68,7 @@ impl Proxy {
         s3.serve_website_hosts(proxy.website.hosts.clone());
         let rate_limits = running.reloader.rate_limits.clone();
         s3.serve_observer(running.observer.clone());
+        s3.serve_admin_api(Arc::new(Commands::new(settings, running.commands.clone())));
         s3.serve_health(running);
         if !proxy.s3.check_region {
             s3.accept_any_region();
@@ -99,12 +101,20 @@ impl Proxy {
     }
 }
 
-/// The front that imports read this store's buckets through. A node without the proxy role gets one without users.
-pub fn transfer_front(proxy: Option<&Proxy>, settings: &Settings, store: &Arc<Store>) -> Arc<S3Front> {
-    proxy.map(|proxy| proxy.s3.clone()).unwrap_or_else(|| {
-        let users = FixedUsers::new(&[], TokenLife(Duration::ZERO), &ClusterSecret::new(rand::random()));
-        S3Front::new(store.clone(), Arc::new(users), settings.proxy.s3.front())
-    })
+/// The front that imports and commands use. A node without the proxy role gets one that no client reaches.
+pub fn transfer_front(
+    proxy: Option<&Proxy>,
+    settings: &Settings,
+    store: &Arc<Store>,
+) -> Result<Arc<S3Front>> {
+    if let Some(proxy) = proxy {
+        return Ok(proxy.s3.clone());
+    }
+    let users =
+        FixedUsers::new(&settings.users, TokenLife(Duration::ZERO), &ClusterSecret::new(rand::random()));
+    let front = S3Front::new(store.clone(), Arc::new(users), settings.proxy.s3.front());
+    front.enable_limited_keys(&key_bytes(settings)?);
+    Ok(front)
 }
 
 /// How the first configured user reaches the proxy on `listener`.

@@ -47,6 +47,8 @@ pub enum Query {
     ConfirmCleanup,
     /// Carries a block and its stored owner. The response says whether it is orphaned, or is `None` in doubt.
     IsOrphan(BlockKey, ObjectPath),
+    /// A question for the member's [`crate::command::Runner`].
+    Command(serde_json::Value),
 }
 
 impl Query {

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use crate::checkpoint::scheduler::Checkpoints;
 use crate::clock::Timekeeper;
+use crate::command::Runner;
 use crate::config::roles::Roles;
 use crate::control_plane::state::State;
 use crate::health::may_stop::StopCheck;
@@ -46,6 +47,7 @@ pub struct RunningNode {
     pub lifecycle: Arc<Lifecycle>,
     pub stop_check: StopCheck,
     pub health: Monitor,
+    pub commands: Arc<Runner>,
     pub observer: Arc<Observer>,
     pub traffic: Arc<History>,
     pub reloader: Arc<Reloader>,
@@ -79,6 +81,7 @@ impl RunningNode {
             traffic: &self.traffic,
             control_plane: &self.control_plane,
             is_member: self.membership.is_some(),
+            findings: self.commands.findings(),
         };
         self.health.facts(sources).await
     }

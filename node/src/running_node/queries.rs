@@ -32,6 +32,9 @@ impl RunningNode {
             Query::IsOrphan(block, owner) => {
                 serde_json::to_string(&Box::pin(self.losses.store.is_orphan(block, owner)).await)
             }
+            Query::Command(question) => {
+                serde_json::to_string(&Box::pin(self.commands.respond(question)).await)
+            }
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
             Query::UnlistedLoss(subject) => {

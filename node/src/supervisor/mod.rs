@@ -171,6 +171,7 @@ impl<'a> Supervisor<'a> {
             never = self.monitor(database.clone(), probe) => match never {},
         }
         self.environment.running.health.set_cloud(None);
+        self.environment.running.commands.stop_control_plane();
         if self.environment.settings.database.url.is_none()
             && let Err(error) = control::truncate_wal(&database).await
         {
@@ -194,6 +195,8 @@ impl<'a> Supervisor<'a> {
                         database: attempt.backend.database().clone(),
                         volumes: services.volumes.clone(),
                     }));
+                    let database = attempt.backend.database().clone();
+                    self.environment.running.commands.start_control_plane(database, services.identity());
                     self.volumes.replace(services.volumes.take());
                     self.verifier.set(services.verifier.clone());
                     if let Some(compute) = &services.compute {

@@ -75,6 +75,10 @@ pub struct Services {
 }
 
 impl Services {
+    pub fn identity(&self) -> Option<kodiak_identity::Identity> {
+        self.identity.as_ref().map(|serving| serving.identity.clone())
+    }
+
     /// Waits until requests in progress have their responses.
     pub async fn end(self) {
         self.tasks.join_all().await;

@@ -13,7 +13,7 @@ use kodiak_storage_api::{Timestamp, budget};
 use kodiak_store::policy::{
     Entity, Identity, Malformed, NamedPolicy, Policy, PolicyKind, account_id, account_number,
 };
-use kodiak_store::store::{LEASE, OUTLAST, StoreError};
+use kodiak_store::store::{ADMIN_KEYS_RECORD, LEASE, OUTLAST, StoreError};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -181,7 +181,7 @@ impl Cache {
         *bytes -= accounts.insert(number, (account, until)).map_or(0, |(old, _)| old.bytes + ENTRY_BYTES);
         if *bytes > budget::scaled(CACHE_BYTES).max(2 * MAX_BYTES) {
             let now = Instant::now();
-            accounts.retain(|kept, (_, until)| *kept == number || *until > now);
+            accounts.retain(|kept, (_, until)| [number, ADMIN_KEYS_RECORD].contains(kept) || *until > now);
             *bytes = accounts.values().map(|(account, _)| account.bytes + ENTRY_BYTES).sum();
         }
     }
@@ -202,6 +202,11 @@ impl Iam {
             }
         };
         Box::pin(renew).await
+    }
+
+    /// The last copy that this node has read, however old it is.
+    pub(crate) fn last_known_account(&self, number: u64) -> Option<Arc<Account>> {
+        self.accounts.get(number).map(|(account, _)| account)
     }
 
     /// The numbers of the accounts that have IAM records.

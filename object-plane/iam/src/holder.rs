@@ -8,6 +8,7 @@ use kodiak_store::access::Requester;
 use kodiak_store::policy::{Identity, Scope};
 
 use crate::Iam;
+use crate::admin_keys::is_admin_key;
 
 /// The user or role behind an access key, and the key's limits.
 #[derive(Default)]
@@ -47,6 +48,10 @@ impl Iam {
     }
 
     pub async fn long_term_key(&self, access_key: &str) -> Result<(Secret, Holder), S3Error> {
+        if is_admin_key(access_key) {
+            let Credential { secret, principal } = self.credential(access_key).await?;
+            return Ok((secret, Holder::of(principal)));
+        }
         if let Some(number) = self.likely_account(access_key)
             && let Some(found) = Box::pin(self.user_key(number, access_key)).await?
         {
@@ -62,7 +67,18 @@ impl Iam {
         Ok((secret, Holder { principal, scope, identity: None }))
     }
 
+    /// See [`kodiak_auth::Authenticator::is_delegated`].
+    pub async fn is_delegated(&self, access_key: &str) -> Result<bool, S3Error> {
+        if is_admin_key(access_key) {
+            return Ok(false);
+        }
+        self.authenticator.is_delegated(access_key).await.map_err(crate::credentials::identity_unavailable)
+    }
+
     pub async fn credential(&self, access_key: &str) -> Result<Credential, S3Error> {
+        if is_admin_key(access_key) {
+            return Box::pin(self.admin_credential(access_key)).await;
+        }
         match self.authenticator.credential(access_key).await {
             Ok(credential) => Ok(credential),
             Err(AuthError::Invalid) => Err(S3Error::no_such_access_key().with("AWSAccessKeyId", access_key)),

@@ -1,4 +1,4 @@
-//! Users, roles, access keys and sessions: the logic of AWS's IAM and STS APIs, and Kodiak's limited keys.
+//! Users, roles, access keys and sessions: the logic of AWS's IAM and STS APIs, and Kodiak's limited and admin keys.
 //!
 //! [`Iam`] keeps them in the store, which it uses as any caller does. It verifies no signature and reads no request body.
 //!
@@ -11,6 +11,7 @@
 #![expect(missing_docs, reason = "most items are public only for kodiak-proxy")]
 
 pub mod accounts;
+pub mod admin_keys;
 pub mod api;
 mod check;
 pub mod credentials;
@@ -66,6 +67,8 @@ pub struct Iam {
     key_index: arc_swap::ArcSwapOption<accounts::Account>,
     sessions: credentials::SessionCache,
     issuers: OnceLock<Arc<dyn Issuers>>,
+    /// When each admin key was last used on this node, until that is stored.
+    admin_key_uses: parking_lot::Mutex<HashMap<String, u64>>,
 }
 
 impl Iam {
@@ -81,6 +84,7 @@ impl Iam {
             key_index: Default::default(),
             sessions: Default::default(),
             issuers: Default::default(),
+            admin_key_uses: Default::default(),
         }
     }
 

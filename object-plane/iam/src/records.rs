@@ -9,6 +9,7 @@ use kodiak_auth::Principal;
 use kodiak_store::policy::account_number;
 use serde::{Deserialize, Serialize};
 
+use crate::admin_keys::AdminKeys;
 use crate::ledger::Ledger;
 
 const KEY_PREFIX: &str = "AKIA";
@@ -36,6 +37,9 @@ pub struct Records {
     /// What `kodiak apply` owns. It is stored only once every node can read it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub declared: Ledger,
+    /// Only in the store-wide record of admin keys.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub admin_keys: AdminKeys,
 }
 
 /// A version of the credential key, by its ID in the keyring. The default is the one from the cluster's secret.

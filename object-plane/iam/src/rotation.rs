@@ -17,6 +17,7 @@ use super::records::{KeyVersion, Records, Rotation};
 use super::session_request::HOUR;
 use super::wire::date;
 use crate::Iam;
+use crate::admin_keys::is_admin_key;
 use crate::limited::is_limited;
 use crate::limited::manage::revoke;
 
@@ -142,6 +143,9 @@ impl Iam {
                     revoked => revoked?,
                 }
             }
+            if is_admin_key(&key.access_key) {
+                self.revoke_admin_access_key(&key.access_key).await?;
+            }
             tracing::info!(
                 access_key = key.access_key,
                 account = key.account,
@@ -215,6 +219,7 @@ impl Iam {
             }
         }
         found.derived.extend(self.limited_keys_of(|version| contains(earlier, version)).await?);
+        found.derived.extend(self.admin_keys_of(|version| contains(earlier, version)).await?);
         Ok(found)
     }
 }

@@ -7,6 +7,8 @@
 mod access;
 mod acl;
 mod admin;
+#[doc(hidden)]
+pub mod admin_api;
 mod admission;
 mod apply;
 mod audit;
@@ -118,6 +120,7 @@ pub struct S3Front {
     website_hosts: OnceLock<BTreeMap<String, String>>,
     health: OnceLock<Arc<dyn HealthCheck>>,
     observer: OnceLock<Arc<Observer>>,
+    admin_api: OnceLock<Arc<dyn admin_api::AdminApi>>,
     any_region: AtomicBool,
     remotes: OnceLock<Arc<remote::Registry>>,
 }
@@ -140,6 +143,7 @@ impl S3Front {
             website_hosts: OnceLock::new(),
             health: OnceLock::new(),
             observer: OnceLock::new(),
+            admin_api: OnceLock::new(),
             any_region: AtomicBool::new(false),
             remotes: OnceLock::new(),
         })
@@ -158,6 +162,10 @@ impl S3Front {
         self.required_region().is_none_or(|required| required == region)
     }
 
+    #[expect(
+        clippy::too_many_lines,
+        reason = "a further async function would enlarge every request's future"
+    )]
     async fn answer(
         &self,
         request: Request<()>,
@@ -189,7 +197,12 @@ impl S3Front {
             Ok(sender) => sender,
             Err(error) => {
                 self.observe_unverified(&parts);
-                Box::pin(self.authenticate_again(&mut parts, &query, error)).await?
+                match Box::pin(self.authenticate_again(&mut parts, &query, error)).await {
+                    Ok(sender) => sender,
+                    Err(error) => {
+                        return Box::pin(self.answer_limited_admin(parts, query, body, error)).await;
+                    }
+                }
             }
         };
         let access_key = std::mem::take(&mut sender.access_key);
@@ -201,6 +214,9 @@ impl S3Front {
         }
         if let Some((route, parameter)) = AdminRoute::of(&call) {
             return Box::pin(self.answer_admin(route, parameter, &call, body)).await;
+        }
+        if admin_api::is_request(&call) {
+            return Box::pin(self.answer_admin_api(&call, &access_key, body)).await;
         }
         if !is_probe {
             admission::admit(&call, &access_key).await?;

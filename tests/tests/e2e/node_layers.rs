@@ -7,10 +7,25 @@ const SOURCE: &str = "../node/src";
 
 /// The top-level modules from the bottom up. Each may import only those before it, also within a layer.
 const LAYERS: [(&str, &[&str]); 7] = [
-    ("base", &["output", "text", "progress", "systemd", "memory", "recorder", "config", "process"]),
+    (
+        "base",
+        &["output", "text", "progress", "systemd", "memory", "recent_log", "recorder", "config", "process"],
+    ),
     (
         "messages",
-        &["finding", "report", "query", "operator", "local", "https", "s3_client", "transfers", "moves"],
+        &[
+            "finding",
+            "report",
+            "query",
+            "operator",
+            "local",
+            "https",
+            "profile",
+            "destination",
+            "s3_client",
+            "transfers",
+            "moves",
+        ],
     ),
     ("storage layout", &["dispersion", "placement", "disks", "classes", "mirror", "layout"]),
     (
@@ -28,7 +43,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("planes", &["object_plane", "observe", "recovery", "control_plane"]),
-    ("operations", &["first_start", "bootstrap", "checkpoint", "reload", "health", "review"]),
+    ("operations", &["first_start", "bootstrap", "checkpoint", "reload", "health", "review", "command"]),
     (
         "server",
         &[

@@ -157,11 +157,16 @@ fn every_iam_action_that_writes_has_a_sentence() {
 fn every_command_has_a_sentence() {
     let files = [
         "cluster/src/membership/audit.rs",
-        "kodiak/src/commands/host/admin.rs",
         "kodiak/src/commands/identity.rs",
-        "kodiak/src/commands/queue.rs",
         "node/src/audit.rs",
+        "node/src/command/admin_keys.rs",
+        "node/src/command/bucket.rs",
+        "node/src/command/host.rs",
+        "node/src/command/identity.rs",
+        "node/src/command/queue.rs",
+        "node/src/command/user.rs",
         "node/src/local_server.rs",
+        "proxy/src/s3/admin_api.rs",
         "proxy/src/s3/audit.rs",
     ];
     let transfers = section("proxy/src/s3/transfer/admin.rs", "const CHANGES", "\n];");

@@ -1,19 +1,23 @@
 //! `kodiak bucket move`.
 
-use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use anyhow::{Context, Result, ensure};
 use bytesize::ByteSize;
 use clap::Args;
-use kodiak_node::config::{data, running};
+use kodiak_node::command::cluster::prepare_move::PrepareMove;
+use kodiak_node::command::{Request, client};
+use kodiak_node::config::running;
+use kodiak_node::destination::{Destination, folder_of};
 use kodiak_node::local::NOT_RUNNING;
 use kodiak_node::moves::{Client, progress};
 use kodiak_node::output::{complain, say};
-use kodiak_node::s3_client::{TIMEOUT, Target};
+use kodiak_node::s3_client::Target;
 use kodiak_node::text::{count, printable};
 use kodiak_proxy::store::{Amount, MovePlan, MoveReport};
+use serde_json::json;
 
-use crate::commands::cluster::{MoveNeeds, prepare_move};
+use crate::invocation::Printer;
 
 const EXAMPLES: &str = "Examples:
   kodiak bucket move photos --to cold --dry-run      what would move, and whether it fits
@@ -50,9 +54,8 @@ pub struct Move {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Data directory of a running node. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
-    #[arg(long, env = "KODIAK_DATA")]
-    data: Option<PathBuf>,
+    #[command(flatten)]
+    target: Target,
 }
 
 fn parse_rate(text: &str) -> Result<ByteSize, String> {
@@ -61,13 +64,15 @@ fn parse_rate(text: &str) -> Result<ByteSize, String> {
 }
 
 pub fn run(arguments: Move) -> Result<()> {
-    let folder = arguments.data.clone().unwrap_or_else(data::default_folder);
-    let endpoints = running::endpoints(&folder).context(NOT_RUNNING)?;
-    ensure!(
-        endpoints.s3.is_some(),
-        "this node does not have the proxy role. Run the command on one that has"
-    );
-    let client = Client { target: Target::local(&folder, TIMEOUT), account: arguments.account.clone() };
+    let destination = arguments.target.choice.resolve()?;
+    if let Destination::Local(config) = &destination {
+        let endpoints = running::endpoints(folder_of(config)).context(NOT_RUNNING)?;
+        ensure!(
+            endpoints.s3.is_some(),
+            "this node does not have the proxy role. Run the command on one that has"
+        );
+    }
+    let client = Client { target: arguments.target.clone(), account: arguments.account.clone() };
     let (Some(bucket), Some(to)) = (&arguments.bucket, &arguments.to) else {
         return report(&arguments, &client, arguments.bucket.as_deref());
     };
@@ -81,7 +86,7 @@ pub fn run(arguments: Move) -> Result<()> {
         // If `to` is a storage class, such as STANDARD, only the plan names its policy.
         let plan = client.plan(bucket, to)?;
         if !is_running(&plan.to) {
-            prepare(&arguments, &folder, &plan)?;
+            prepare(&arguments, &destination, &plan)?;
         }
     }
     if arguments.dry_run { Ok(()) } else { start(&arguments, &client, bucket, to) }
@@ -94,16 +99,14 @@ impl Move {
     }
 }
 
-fn prepare(arguments: &Move, folder: &Path, plan: &MovePlan) -> Result<()> {
+fn prepare(arguments: &Move, destination: &Destination, plan: &MovePlan) -> Result<()> {
     describe_plan(plan).iter().for_each(|line| arguments.tell(line));
-    let needs = MoveNeeds {
-        record_policy: plan.record_policy.clone(),
-        to: plan.to.clone(),
-        bytes_by_policy: plan.moves.iter().map(|(policy, amount)| (policy.clone(), amount.bytes)).collect(),
-        dry_run: arguments.dry_run,
-        force: arguments.force,
-    };
-    prepare_move(folder, &needs)?;
+    let leaving = plan.moves.iter().map(|(policy, amount)| format!("{policy}={}", amount.bytes));
+    let request = Request::new::<PrepareMove>(json!({
+        "record_policy": plan.record_policy, "to": plan.to, "leaving": Vec::from_iter(leaving),
+        "dry_run": arguments.dry_run, "force": arguments.force,
+    }));
+    client::run(destination, &request, Rc::new(Printer::new(arguments.json)))?;
 
     if arguments.dry_run {
         arguments.tell("This was a dry run. Nothing has changed.");

@@ -4,7 +4,6 @@
 //! standalone node ignores. After it, the node is a member, and its first start rewrites the disks' identity files.
 
 mod configuration;
-mod rings;
 mod write_logs;
 
 use std::net::SocketAddr;
@@ -18,6 +17,7 @@ use kodiak_cluster::disk::Slot;
 use kodiak_cluster::home::Conversion;
 use kodiak_cluster::map::check_name;
 use kodiak_cluster::{ClusterId, ClusterMap, Home, KeyDigest, Member, MemberDevice, MemberState};
+use kodiak_node::command::cluster::rings::Rings;
 use kodiak_node::config::data;
 use kodiak_node::config::settings::{Settings, units};
 use kodiak_node::config::shared_volumes::missing_shared_backend;
@@ -26,7 +26,6 @@ use kodiak_node::output::{complain, say};
 use kodiak_node::placement;
 
 use super::FOLDER;
-pub(super) use rings::Rings;
 
 pub const EXAMPLES: &str = "Example:
   kodiak cluster convert --data /srv/kodiak --listen 10.0.0.1:8080 --cluster-listen 10.0.0.1:8081

@@ -12,6 +12,7 @@ use clap::Args;
 use kodiak_cluster::change::{self, Standings};
 use kodiak_cluster::message::MapBytes;
 use kodiak_cluster::{ChangeError, ClusterMap, Home, Request, Response};
+use kodiak_node::command::node::{knew, watch_hint};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::health::UnlistedLoss;
@@ -63,8 +64,8 @@ pub fn run(arguments: Abandon) -> Result<()> {
     );
     let loss = UnlistedLoss::predict_for_nodes(&folder, &Settings::load(&folder.join(data::CONFIG))?, &names);
     UnlistedLoss::record_with(loss, || announce(&operator, &next))?;
-    say!("Map {}: removed {lost}. The cluster has a quorum again.{}", next.epoch, super::knew(&folder));
-    say!("{}", super::watch_hint(&folder));
+    say!("Map {}: removed {lost}. The cluster has a quorum again.{}", next.epoch, knew(&folder));
+    say!("{}", watch_hint(&folder));
     Ok(())
 }
 

@@ -213,7 +213,7 @@ impl Upload for Session {
             Error::new(StatusCode::BAD_GATEWAY, format!("the upload failed: {error:#}"))
         }
         Box::pin(async move {
-            let client = kodiak_service::client::client(self.ca_file().as_deref()).map_err(failed)?;
+            let client = self.trust().client().map_err(failed)?;
             let request = client
                 .put(format!("{}/images/{image}/file", self.endpoint("image")?))
                 .header("x-auth-token", self.token())

@@ -103,7 +103,7 @@ impl Ssh {
             login,
             network_url: session.endpoint("network")?,
             token: session.token(),
-            ca_file: session.ca_file(),
+            trust: session.trust(),
             wait: self.wait.saturating_sub(started.elapsed()),
         })
     }

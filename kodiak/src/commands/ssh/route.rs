@@ -3,7 +3,6 @@
 use std::io::{self, ErrorKind};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -14,7 +13,7 @@ use reqwest::{Client, StatusCode};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 
-use crate::cloud_client::send;
+use crate::cloud_client::{Trust, send};
 use crate::commands::connect::{copy, copy_to_stdout};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +30,7 @@ pub struct Route {
     pub login: Login,
     pub network_url: String,
     pub token: String,
-    pub ca_file: Option<PathBuf>,
+    pub trust: Trust,
     pub wait: Duration,
 }
 
@@ -51,7 +50,7 @@ impl Route {
     }
 
     async fn wait_for_server(&self) -> Result<Box<dyn Stream>> {
-        let client = kodiak_service::client::client(self.ca_file.as_deref())?;
+        let client = self.trust.client()?;
         let (started, mut has_complained) = (Instant::now(), false);
         loop {
             let error = match self.connect(&client).await {

@@ -5,12 +5,13 @@ use super::environment::{PREFIX, expected_type, is_service_link};
 
 const OWN: &str = "KODIAK_";
 /// The variables that are not settings, without the prefix.
-const KNOWN: [&str; 19] = [
+const KNOWN: [&str; 20] = [
     "ACCESS_KEY",
     "ACCESS_KEY_FILE",
     "ADMIN_PASSWORD",
     "APPLY",
     "BUCKETS",
+    "CLIENT_PROFILE",
     "CLUSTER_SECRET",
     "CLUSTER_SECRET_FILE",
     "CONFIG",

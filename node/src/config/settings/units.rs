@@ -32,6 +32,11 @@ pub fn seconds(text: &str) -> Result<i64> {
     quantity::duration(text, quantity::SECONDS)
 }
 
+/// Parses a size such as `10GiB`.
+pub(crate) fn bytes(text: &str) -> Result<i64> {
+    quantity::size(text, quantity::BYTES)
+}
+
 /// Parses the text of a configuration file. Blocks while it resolves host names.
 ///
 /// An error names the line and the key. It quotes only sizes, durations and addresses, since other values may be

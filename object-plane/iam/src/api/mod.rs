@@ -6,6 +6,7 @@ mod policies;
 mod providers;
 mod render;
 mod request;
+pub mod shortcuts;
 mod users;
 
 use std::borrow::Cow;
@@ -20,7 +21,6 @@ pub use policies::MAX_VERSIONS;
 pub use request::Request;
 
 use super::accounts::damaged;
-use super::credentials::identity_unavailable;
 use super::records::Kind::{self, Group, Policy, Provider, Role, User};
 use super::records::Records;
 use super::wire::{Params, bad_request, date};
@@ -163,7 +163,7 @@ impl Iam {
             let stored = self.iam_account(account_number(account)).await?;
             return Ok(self.apply(operation, account, &stored.records, params, &keys)?.1);
         }
-        if self.authenticator.is_delegated(&signer.access_key).await.map_err(identity_unavailable)? {
+        if self.is_delegated(&signer.access_key).await? {
             return Err(S3Error::denied(
                 "The key of a trust or of a restricted application credential cannot change IAM.",
             ));

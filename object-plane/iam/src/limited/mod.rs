@@ -11,7 +11,7 @@ pub mod manage;
 use std::sync::Arc;
 
 use http::StatusCode;
-use kodiak_auth::{AuthError, Credential, Principal, Secret};
+use kodiak_auth::{Credential, Principal, Secret};
 use kodiak_aws::S3Error;
 use kodiak_store::policy::Scope;
 use kodiak_store::store::{BucketSetting, Store, StoreError};
@@ -165,13 +165,10 @@ impl Iam {
 
     /// `None` once the access key that created this one has ended.
     async fn creator_of(&self, record: &KeyRecord) -> Result<Option<Principal>, S3Error> {
-        let principal = match self.authenticator.credential(&record.parent).await {
+        let principal = match self.credential(&record.parent).await {
             Ok(parent) => parent.principal,
-            Err(AuthError::Invalid) => return Ok(None),
-            Err(AuthError::Unavailable(why)) => {
-                tracing::warn!(why, "identity service unavailable");
-                return Err(S3Error::unavailable());
-            }
+            Err(error) if error.status.is_server_error() => return Err(error),
+            Err(_) => return Ok(None),
         };
         // The configuration may have given the parent's access key to another user since.
         Ok((principal.user == record.user && principal.account == record.account).then_some(principal))

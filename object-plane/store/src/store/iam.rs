@@ -16,6 +16,10 @@ const CONTAINER: &str = "accounts";
 /// That is enough for a policy that denies a role's sessions.
 const MAX_GROWTH_WHEN_FULL: u64 = 512;
 const PAGE: usize = 1000;
+/// The number of the store-wide record of admin keys. It is stored under a name, so that releases that cannot decode it
+/// do not find it among the accounts.
+#[doc(hidden)]
+pub const ADMIN_KEYS_RECORD: u64 = u64::MAX - 2;
 
 /// Adds a page's names, and returns the query for the next page.
 fn collect(page: &Page, names: &mut Vec<String>) -> Option<ListQuery> {
@@ -25,7 +29,10 @@ fn collect(page: &Page, names: &mut Vec<String>) -> Option<ListQuery> {
 }
 
 fn path(number: u64) -> ObjectPath {
-    ObjectPath::new(ACCOUNT, CONTAINER, &number.to_string())
+    match number {
+        ADMIN_KEYS_RECORD => ObjectPath::new(ACCOUNT, CONTAINER, "admin-keys"),
+        _ => ObjectPath::new(ACCOUNT, CONTAINER, &number.to_string()),
+    }
 }
 
 impl Store {

@@ -75,6 +75,8 @@ pub use events::{
     EventOrigin, EventRule, EventRules, EventSender, Notifications, Webhook,
 };
 pub use garbage::{COMPLETING, CleanupHold, CleanupHost, Collector, GarbageCursor, Orphans, PeerState};
+#[doc(hidden)]
+pub use iam::ADMIN_KEYS_RECORD;
 pub use integrity::{Finding, Inspection};
 pub use internal::AUDIT_ACCOUNT;
 pub use kodiak_storage_api::{Nodes, Placement, PlacementError};

@@ -43,19 +43,33 @@ const OUTDATED: &str = "OutdatedFile";
 type Result<T = ()> = std::result::Result<T, S3Error>;
 
 impl S3Front {
+    /// For an admin key that may only apply its account's file.
+    pub(super) async fn answer_apply_key(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        if call.method != Method::POST {
+            return self.answer_apply(call, body).await;
+        }
+        super::audit::describe(call, "ApplyFile", "");
+        self.require_iam_account(call).await?;
+        self.apply_body(call, body).await
+    }
+
+    async fn apply_body(&self, call: &Call, body: &mut RequestBody) -> Answer {
+        let file: Declaration = serde_json::from_slice(&self.receive_xml(call, body).await?)
+            .map_err(|_| S3Error::invalid_argument("The body is not a request of `kodiak apply`."))?;
+        audit::detail("dry_run", &file.dry_run.to_string());
+        audit::detail("rollback", &file.rollback.to_string());
+        audit::detail("prune", if file.prune { "true" } else { "" });
+        audit::detail("revision", &file.revision()?.to_string());
+        let report = Box::pin(self.run_apply(call, &file, Trigger::Command)).await?;
+        audit::detail("changes", &report.changes().len().to_string());
+        respond(&report)
+    }
+
     pub(super) async fn answer_apply(&self, call: &Call, body: &mut RequestBody) -> Answer {
         if call.method != Method::GET {
             super::audit::describe(call, "ApplyFile", "");
             self.authorize_chosen_keys(call, "apply a file").await?;
-            let file: Declaration = serde_json::from_slice(&self.receive_xml(call, body).await?)
-                .map_err(|_| S3Error::invalid_argument("The body is not a request of `kodiak apply`."))?;
-            audit::detail("dry_run", &file.dry_run.to_string());
-            audit::detail("rollback", &file.rollback.to_string());
-            audit::detail("prune", if file.prune { "true" } else { "" });
-            audit::detail("revision", &file.revision()?.to_string());
-            let report = Box::pin(self.run_apply(call, &file, Trigger::Command)).await?;
-            audit::detail("changes", &report.changes().len().to_string());
-            return respond(&report);
+            return self.apply_body(call, body).await;
         }
 
         if call.is_anonymous() || call.is_restricted() || !call.principal.owns(call.account()) {

@@ -43,6 +43,12 @@ impl AdminClient {
         self.signed("s3", Method::PUT, &format!("/{}", utf8_percent_encode(name, RESERVED)), "", Vec::new())
     }
 
+    /// A signed request for a path that needs no escaping.
+    #[doc(hidden)]
+    pub fn sign(&self, method: Method, path: &str, body: Vec<u8>) -> http::Result<Request<Vec<u8>>> {
+        self.signed("s3", method, path, "", body)
+    }
+
     pub(in crate::s3) fn signed(
         &self,
         service: &str,

@@ -101,6 +101,7 @@ impl S3Front {
             let verify =
                 |secret: &Secret| claim.verify(parts, query, bucket.as_deref(), (secret, self.store.now()));
             self.iam.verify_with(&claim.access_key, secret, verify).await?;
+            self.iam.note_admin_key_use(&claim.access_key);
             let place = if claim.is_presigned() { SignaturePlace::Query } else { SignaturePlace::Header };
             let signature = Signature { v4: false, place, signed_at: None };
             let sender = Sender::of(holder, Some(signature));
@@ -110,6 +111,7 @@ impl S3Front {
             let now = (self.required_region(), self.store.now());
             let verify = |secret: &Secret| claim.verify(parts, secret, &self.keys, now);
             let (_, verified) = self.iam.verify_with(&claim.access_key, secret, verify).await?;
+            self.iam.note_admin_key_use(&claim.access_key);
             let merged = presigned::merge_v4(parts, query)?;
             let payload = match claim.payload {
                 Payload::Unsigned if merged => sigv4::optional_payload(parts)?,

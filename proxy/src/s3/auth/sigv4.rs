@@ -270,7 +270,7 @@ impl Claim {
         Err(S3Error::signature())
     }
 
-    pub(super) fn signed_at(&self) -> Option<Timestamp> {
+    pub(in crate::s3) fn signed_at(&self) -> Option<Timestamp> {
         timestamp(self.signed_at)
     }
 

@@ -1,7 +1,6 @@
 //! Kodiak's own routes for IAM.
 
 use http::Method;
-use kodiak_iam::credentials::identity_unavailable;
 
 use super::Result;
 use crate::http::RequestBody;
@@ -65,14 +64,14 @@ impl S3Front {
         if call.method != Method::POST {
             return Err(S3Error::method_not_allowed());
         }
-        if self
-            .authenticator
-            .is_delegated(&self.parent_key(call).await?)
-            .await
-            .map_err(identity_unavailable)?
-        {
+        if self.iam.is_delegated(&self.parent_key(call).await?).await? {
             return Err(denied());
         }
+        self.require_iam_account(call).await
+    }
+
+    /// Fails unless the caller's account can get users and keys.
+    pub(in crate::s3) async fn require_iam_account(&self, call: &Call) -> Result {
         if self.store.account_is_deleted(&call.principal.account).await? {
             return Err(S3Error::account_problem());
         }

@@ -14,7 +14,19 @@ use super::error::{Answer, S3Error};
 use crate::http::{RequestBody, header};
 use health::Probe;
 
-const ADMIN: &str = "Kodiak does not support MinIO's admin API. Use the kodiak command instead.";
+const ADMIN: &str =
+    "Kodiak does not support MinIO's admin API. See `kodiak help` for the commands that replace it.";
+const USERS: &str = "Kodiak does not support MinIO's admin API. Use `kodiak user add`, `list`, `disable` or `remove` instead.";
+const QUOTA: &str = "Kodiak does not support MinIO's admin API. Use `kodiak bucket quota` instead.";
+const STATUS: &str = "Kodiak does not support MinIO's admin API. Use `kodiak status` instead.";
+/// The advice for each call of `mc admin` whose path ends like this.
+const REPLACEMENTS: [(&str, &str); 5] = [
+    ("-user", USERS),
+    ("-users", USERS),
+    ("/set-user-status", USERS),
+    ("-bucket-quota", QUOTA),
+    ("/info", STATUS),
+];
 const METRICS: &str = "Kodiak does not support MinIO's metrics API. Read /metrics on metrics.listen instead.";
 const UNSUPPORTED: [(&str, &str); 5] = [
     ("admin/v", ADMIN),
@@ -38,7 +50,11 @@ impl S3Front {
             return None;
         }
         match UNSUPPORTED.iter().find(|(prefix, _)| path.starts_with(prefix)) {
-            Some((_, message)) => Some(Route::Unsupported(message)),
+            Some((_, message)) => {
+                let replacement =
+                    REPLACEMENTS.iter().find(|(end, _)| *message == ADMIN && path.ends_with(end));
+                Some(Route::Unsupported(replacement.map_or(message, |(_, advice)| advice)))
+            }
             None => Probe::of(parts, path).map(Route::Health),
         }
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use kodiak_auth::Secret;
 use kodiak_cluster::Change;
+use kodiak_node::command::cluster::token;
 use kodiak_node::operator::{self, Operator};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
@@ -16,7 +17,6 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::channel::{Channel, Side};
-use crate::commands::cluster::token;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A response may wait for two changes of the cluster map.

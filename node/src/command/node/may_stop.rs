@@ -1,0 +1,119 @@
+//! `kodiak node may-stop`: whether reads and writes go on without a node.
+
+use std::path::Path;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use clap::Args;
+
+use crate::command::cluster::watch::parse_timeout;
+use crate::command::context::own_node;
+use crate::command::{Command, Context, Effect, Needs, Outcome};
+use crate::config::layers::salvage;
+use crate::config::settings::Settings;
+use crate::health::gather;
+use crate::health::stop::{StopVerdict, may_stop};
+use crate::output::redirect::pause;
+use crate::output::{complain, say};
+
+const EXAMPLES: &str = "Examples:
+  kodiak node may-stop n2
+  kodiak node may-stop --wait 10m && systemctl restart kodiak
+
+The answer reserves nothing, so ask for one node at a time.
+
+Exit codes:
+  0  the node may stop
+  1  the command failed
+  2  the node may not stop";
+
+const RETRY: Duration = Duration::from_secs(1);
+/// How long the question may delay `kodiak down`. A peer that hangs takes up to 5 s of it.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Check whether reads and writes would go on without a node.
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub struct MayStop {
+    /// Node name. Default: the local node.
+    name: Option<String>,
+    /// Keep asking for this long, such as `10m`, until the node may stop.
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
+    wait: Option<Duration>,
+}
+
+impl Command for MayStop {
+    const NAME: &'static str = "node may-stop";
+    const NEEDS: Needs = Needs::Settings;
+
+    fn effect(&self) -> Effect {
+        Effect::Reads
+    }
+
+    fn run(self, context: &Context) -> Result<Outcome> {
+        let settings = context.settings()?;
+        let name =
+            self.name.as_deref().map_or_else(|| own_node(&settings, "`kodiak node may-stop NAME`"), Ok)?;
+
+        // Nothing can take over from a standalone node.
+        let wait = self.wait.filter(|_| settings.cluster.folder.is_some()).unwrap_or_default();
+        let begun = Instant::now();
+        let mut shown = Vec::new();
+        let verdict = loop {
+            let asked = Instant::now();
+            let verdict = assess(context.folder(), &settings, name)?;
+            if verdict.may_stop || begun.elapsed() >= wait {
+                break verdict;
+            }
+            if verdict.reasons != shown {
+                complain(format_args!("Waiting:{}", list(&verdict)));
+                shown = verdict.reasons;
+            }
+            // The assessment competes with the repair.
+            pause(RETRY.max(asked.elapsed()))?;
+        };
+
+        if verdict.may_stop {
+            say!("Node {name} may stop.");
+        } else {
+            say!("Node {name} may not stop:{}", list(&verdict));
+        }
+        Outcome::with_code(if verdict.may_stop { 0 } else { 2 }, verdict)
+    }
+}
+
+/// Warns if the cluster cannot spare the member in `folder`. Stopping a standalone node is an obvious outage.
+pub fn warn_before_stop(folder: &Path) {
+    let settings = salvage::settings(folder);
+    let Some(settings) = settings.filter(|settings| settings.cluster.folder.is_some()) else { return };
+
+    let folder = folder.to_owned();
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || _ = sender.send(assess(&folder, &settings, &settings.cluster.node)));
+
+    match receiver.recv_timeout(WARNING_TIMEOUT) {
+        Ok(Ok(verdict)) if verdict.may_stop => {}
+        Ok(Ok(verdict)) => {
+            complain(format_args!("Warning: requests can fail while this node is down:{}", list(&verdict)));
+        }
+        Ok(Err(error)) => {
+            complain(format_args!("Warning: cannot tell whether the cluster can spare this node: {error:#}"));
+        }
+        Err(_) => complain(format_args!(
+            "Warning: cannot tell within {} s whether the cluster can spare this node. Check `kodiak status`.",
+            WARNING_TIMEOUT.as_secs()
+        )),
+    }
+}
+
+fn assess(folder: &Path, settings: &Settings, name: &str) -> Result<StopVerdict> {
+    let (placement, nodes) = gather(folder, settings)?;
+    let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
+    ensure!(names.contains(&name), "there is no node {name}. The nodes are: {}", names.join(", "));
+    Ok(may_stop(&placement, &nodes, name))
+}
+
+fn list(verdict: &StopVerdict) -> String {
+    verdict.reasons.iter().flat_map(|reason| ["\n  ", reason.as_str()]).collect()
+}

@@ -1,0 +1,100 @@
+"""The guides work from a computer that has only a profile, and shares neither loopback nor sockets with the nodes."""
+
+import os
+import re
+import uuid
+from contextlib import ExitStack
+
+import pytest
+from framework import Cluster, run
+from framework.guide import AMOUNT, Reader, steps
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for network namespaces")]
+
+PAGE = "remote-administration.md"
+NODES = "10.99.0.1"
+
+
+@pytest.fixture
+def namespaces():
+    """The commands that run a program beside the nodes, and on the laptop. The two have a cable, and no other route."""
+    names = [f"kodiak-{uuid.uuid4().hex[:8]}" for _ in range(2)]
+    with ExitStack() as cleanup:
+        for name in names:
+            run("ip", "netns", "add", name)
+            cleanup.callback(run, "ip", "netns", "delete", name)
+        run("ip", "-n", names[0], "link", "add", "cable", "type", "veth", "peer", "name", "cable", "netns", names[1])
+        for name, address in zip(names, [NODES, "10.99.0.2"], strict=True):
+            run("ip", "-n", name, "address", "add", f"{address}/24", "dev", "cable")
+            for link in ["lo", "cable"]:
+                run("ip", "-n", name, "link", "set", link, "up")
+        yield [("ip", "netns", "exec", name) for name in names]
+
+
+@pytest.fixture
+def cluster(namespaces, new_node):
+    def in_namespace(name):
+        node = new_node(name)
+        node.wrapper = namespaces[0]
+        node.listen = f"{NODES}:0"
+        return node
+
+    return Cluster(in_namespace).grow(3)
+
+
+@pytest.fixture
+def reader(namespaces, cluster):
+    """A reader on the laptop, who has followed "Log in"."""
+    create, log_in, check = steps(PAGE, "Log in")
+    on_node = Reader(PAGE, cluster[0])
+    on_node.wrapper = namespaces[0]
+    token = re.search(r"kodiak1-\S+", on_node.take(create))[0]
+
+    reader = Reader(PAGE, cluster[0])
+    reader.wrapper = namespaces[1]
+    reader.is_remote = True
+    reader.values = {"kodiak1-login-...": token}
+    reader.varying = [AMOUNT]
+    reader.take(log_in)
+    reader.take_until_shown(check)
+    return reader
+
+
+@pytest.fixture
+def spare_disk(disk):
+    """It must be mounted before the nodes start, because they do not see later mounts."""
+    return disk("b", 2048)
+
+
+def test_the_guide_to_remote_administration(spare_disk, reader):
+    reader.values["/disks/b"] = str(spare_disk)
+
+    reader.follow("Run commands")
+    reader.follow("Use other clients")
+    reader.run("kodiak admin token monitoring --read-only 2>/dev/null | kodiak login --profile ./monitoring.toml")
+    reader.follow("Revoke a key")
+
+
+def test_a_node_is_drained_and_removed_from_the_laptop(reader, cluster):
+    cluster.add().up()
+
+    reader.run("""
+        kodiak bucket create photos
+        kodiak cluster watch
+        kodiak cluster policy add two --replicas 2
+        kodiak bucket move photos --to two
+        kodiak cluster increase-part-power 6
+        kodiak device set-weight d1 100 --node n2
+        kodiak cluster watch
+        kodiak cluster rebalance
+        kodiak cluster watch
+        kodiak config reload --node n3
+        kodiak node may-stop n1 --wait 2m
+        kodiak node drain n1
+        kodiak cluster watch
+        kodiak node remove n1
+        kodiak cluster dispersion
+        kodiak check""")
+
+    assert "3 of 3 nodes" in reader.run("kodiak status")
+    assert "node remove n1" in reader.run("kodiak audit user=kodiak:admin-key/laptop")
