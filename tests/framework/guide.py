@@ -148,7 +148,7 @@ class Reader:
             "no_proxy": "*",
         }
         if self.is_remote:
-            return shell | {"XDG_CONFIG_HOME": str(self.folder / ".config"), "XDG_DATA_HOME": str(self.folder / ".local")}
+            return shell | {"XDG_CONFIG_HOME": f"{self.folder}/.config", "XDG_DATA_HOME": f"{self.folder}/.local"}
 
         shell["KODIAK_DATA"] = str(self.node.folder)
         if (self.node.folder / "clouds.yaml").exists():

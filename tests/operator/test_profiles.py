@@ -354,7 +354,7 @@ def test_retiring_the_credential_key_revokes_the_admin_keys_of_its_old_versions(
 
 
 def openstack_token(variables):
-    credential = {"id": variables["OS_APPLICATION_CREDENTIAL_ID"], "secret": variables["OS_APPLICATION_CREDENTIAL_SECRET"]}
+    credential = {part: variables[f"OS_APPLICATION_CREDENTIAL_{part.upper()}"] for part in ["id", "secret"]}
     identity = {"methods": ["application_credential"], "application_credential": credential}
     response = Api(variables["OS_AUTH_URL"]).send("POST", "/auth/tokens", json={"auth": {"identity": identity}})
     return response.headers.get("X-Subject-Token")
@@ -411,7 +411,7 @@ def test_the_clients_take_the_printed_settings_over_https(new_node, new_laptop):
 
 
 @long
-def test_every_member_knows_the_administrator_and_a_profile_survives_the_database(new_cluster, new_database, new_laptop):
+def test_every_member_can_administer_and_a_profile_survives_the_database(new_cluster, new_database, new_laptop):
     database = new_database()
     name = urlsplit(database).path.removeprefix("/")
     server = urlsplit(database)._replace(path="/postgres").geturl()

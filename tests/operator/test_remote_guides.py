@@ -78,11 +78,10 @@ def test_the_guide_to_remote_administration(spare_disk, reader):
 def test_a_node_is_drained_and_removed_from_the_laptop(reader, cluster):
     cluster.add().up()
 
-    reader.run("""
-        kodiak bucket create photos
+    commands = """kodiak bucket create photos
         kodiak cluster watch
-        kodiak cluster policy add two --replicas 2
-        kodiak bucket move photos --to two
+        kodiak cluster policy add archive --replicas 3
+        kodiak bucket move photos --to archive
         kodiak cluster increase-part-power 6
         kodiak device set-weight d1 100 --node n2
         kodiak cluster watch
@@ -94,7 +93,10 @@ def test_a_node_is_drained_and_removed_from_the_laptop(reader, cluster):
         kodiak cluster watch
         kodiak node remove n1
         kodiak cluster dispersion
-        kodiak check""")
+        kodiak check"""
+
+    for command in commands.splitlines():
+        reader.run(command)
 
     assert "3 of 3 nodes" in reader.run("kodiak status")
     assert "node remove n1" in reader.run("kodiak audit user=kodiak:admin-key/laptop")
