@@ -1,5 +1,6 @@
 """The guides work from a computer that has only a profile, and shares neither loopback nor sockets with the nodes."""
 
+import json
 import os
 import re
 import uuid
@@ -73,6 +74,53 @@ def test_the_guide_to_remote_administration(spare_disk, reader):
     reader.follow("Use other clients")
     reader.run("kodiak admin token monitoring --read-only 2>/dev/null | kodiak login --profile ./monitoring.toml")
     reader.follow("Revoke a key")
+
+
+def test_the_guide_to_rebalancing(reader):
+    reader.page = "rebalancing.md"
+    reader.values |= {"1024": "32", "part-power 11": "part-power 6", "2048": "64"}
+    reader.follow("Increase the partition power")
+
+    reader.run("kodiak cluster policy add pair --replicas 2 --default && kodiak cluster watch")
+    raise_count, check = steps(reader.page, "Raise the replica count")
+    reader.take(raise_count)
+    reader.run("kodiak cluster watch")
+    reader.take(check)
+
+
+def test_the_guide_to_a_failed_node(reader, cluster):
+    reader.page = "cluster-maintenance.md"
+    reader.varying += [r"\d+ partitions", r"\d+ of \d+ devices"]
+    for node in cluster:
+        node.cli("recovery", "create", f"{node.folder}.kit", KODIAK_PASSPHRASE="correct horse")
+    status, watch = steps(reader.page, "A node failed")
+
+    cluster[1].stop()
+    reader.follow("May a node stop?")
+    reader.take(status)
+
+    cluster[1].up()
+    reader.take(watch)
+
+
+def test_the_guides_to_leaked_and_rotated_keys(reader):
+    reader.variables = json.loads(reader.run("kodiak env --json 2>/dev/null"))
+    reader.run("""
+        kodiak bucket create photos
+        aws iam create-user --user-name app
+        aws iam attach-user-policy --user-name app --policy-arn arn:aws:iam::aws:policy/AmazonS3FullAccess""")
+    user_key = json.loads(reader.run("aws iam create-access-key --user-name app"))["AccessKey"]["AccessKeyId"]
+    limited_key = re.search(r"KDLK\w+", reader.run("kodiak key create --bucket photos"))[0]
+    reader.values |= {"AKIABBB91EEB7AEDXD6UKSSK": user_key, "KDLK7AEBA2FD15E45BCE2F62FC2FAD93": limited_key}
+
+    listed = reader.run("kodiak keyring credentials rotate")
+    assert user_key in listed and limited_key in listed
+
+    reader.page = "key-leaked.md"
+    find, delete, _, check = steps(reader.page, "An IAM user's key")
+    for step in find, delete, check:
+        reader.take(step)
+    reader.follow("A limited key")
 
 
 def test_a_node_is_drained_and_removed_from_the_laptop(reader, cluster):
