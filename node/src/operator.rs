@@ -113,9 +113,20 @@ impl Operator {
 
     /// Changes the map.
     pub fn change(&mut self, change: Change) -> Result<()> {
+        let epoch = self.commit(change)?;
+        self.fetch_map(epoch)
+    }
+
+    /// Returns the epoch of the map that has the change. [`Operator::map`] does not show it yet.
+    pub(crate) fn commit(&mut self, change: Change) -> Result<Epoch> {
         let Response::Done(epoch) = self.ask(&Request::Change(change))? else {
             bail!("unexpected response from a cluster node")
         };
+        Ok(epoch)
+    }
+
+    /// Fetches the map of a committed change, or a later one.
+    pub(crate) fn fetch_map(&mut self, epoch: Epoch) -> Result<()> {
         self.refresh()?;
         if self.map.epoch < epoch {
             bail!(

@@ -344,6 +344,21 @@ def test_the_loss_of_a_node_with_only_replicas_is_reported(new_cluster, is_runni
 
 
 @pytest.mark.long
+def test_a_node_removes_itself_only_if_that_loses_nothing(new_cluster):
+    nodes = first, second, _ = new_cluster(3, init=("--replicas", 1))
+
+    refused = first.cli("node", "remove", "n1", "--force", check=False)
+    assert refused.returncode == 1 and "Run this command on another member" in refused.stderr
+    assert summary(second)["nodes"]["total"] == 3
+
+    first.cli("node", "drain", "n1")
+    nodes.wait_until_settled()
+    assert "n1 was removed from the cluster" in first.cli("node", "remove", "n1").stdout
+    wait_until("n2 has the new map", lambda: summary(second)["nodes"]["total"] == 2)
+    assert "unlisted-loss" not in findings(second)
+
+
+@pytest.mark.long
 def test_abandoning_a_majority_is_reported_as_a_possible_loss(new_cluster):
     first, *others = new_cluster(3)
     for node in others:

@@ -130,7 +130,26 @@ fn apply(
 ) -> Result<Outcome> {
     let mut operator = Operator::open(folder)?;
     space.before_change(folder, &change)?;
-    UnlistedLoss::record_with(unlisted_loss(folder, &change)?, || operator.change(change))?;
+
+    let loss = unlisted_loss(folder, &change)?;
+    let is_own_departure = leaving.unwrap_or(name) == operator.node;
+    ensure!(
+        loss.is_none() || !is_own_departure,
+        "node {} may have the last copy of some data, and cannot report that loss after it has left. \
+         Run this command on another member",
+        operator.node
+    );
+
+    let is_own_removal = is_own_departure && matches!(change, Change::Remove { .. });
+    let epoch = UnlistedLoss::record_with(loss, || operator.commit(change))?;
+    if is_own_removal {
+        // The members no longer respond to this node.
+        say!("Map {epoch}: {name} was removed from the cluster.{}", knew(folder));
+        say!("Run further commands, such as `kodiak cluster watch`, on another member.");
+        return Ok(Outcome::default());
+    }
+
+    operator.fetch_map(epoch)?;
     let map = operator.map();
     let held = change::partitions_of(map, name)?;
     match map.member(name) {

@@ -72,15 +72,15 @@ impl UnlistedLoss {
     }
 
     /// Runs the change. The loss is recorded first, so that an interruption cannot hide it, and dropped if that fails.
-    pub fn record_with(loss: Option<UnlistedLoss>, change: impl FnOnce() -> Result<()>) -> Result<()> {
+    pub fn record_with<T>(loss: Option<UnlistedLoss>, change: impl FnOnce() -> Result<T>) -> Result<T> {
         let Some(UnlistedLoss { settings, subject }) = loss.filter(|it| finding(&it.settings).is_none())
         else {
             return change();
         };
         UnlistedLoss::save(&settings, Some(&subject))?;
-        change().inspect_err(|_| drop(UnlistedLoss::save(&settings, None)))?;
+        let changed = change().inspect_err(|_| drop(UnlistedLoss::save(&settings, None)))?;
         tell_members(&settings, Some(subject));
-        Ok(())
+        Ok(changed)
     }
 
     /// Forgets the loss on this node and on every member that is up.
