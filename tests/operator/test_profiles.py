@@ -53,6 +53,22 @@ def test_a_token_works_once_even_if_several_computers_use_it_together(node, new_
     assert "is in use" in node.cli("admin", "token", "contested", check=False).stderr
 
 
+def test_mistakes_with_profiles_say_what_to_do(node, new_laptop):
+    laptop = new_laptop()
+    assert "`kodiak login`" in laptop.refusal("status")
+
+    laptop.log_in(node, "earlier")
+    assert "kodiak admin revoke earlier" in laptop.cli("login", token_of(node, "later")).stderr
+
+    content = laptop.profile_file().read_text()
+    for pasted in content, " ".join(content.split()):
+        message = laptop.refusal("status", KODIAK_CLIENT_PROFILE=pasted)
+        assert "not its content" in message and "secret_key" not in message
+
+    assert "AUTH_typo" in laptop.refusal("user", "list", "--account", "AUTH_typo")
+    assert "before the key expires" in node.cli("admin", "token", "brief", "--expires", "10m").stderr
+
+
 def test_a_logout_revokes_the_key(node, new_laptop):
     laptop = new_laptop().log_in(node, "leaving")
     copy = shutil.copy(laptop.profile_file(), laptop.home / "copy.toml")
@@ -228,7 +244,7 @@ def test_a_profile_learns_new_nodes_and_outlives_the_first_ones_address(new_clus
         laptop.cli("cluster", "status")
         return laptop.json("profiles")[0]["addresses"]
 
-    wait_until("the profile has n4", addresses, accept=lambda known: url in known, interval=1)
+    wait_until("the profile has n4", addresses, accept=lambda known: url in known, timeout=30, interval=1)
     cluster.wait_until_settled()
     for member in cluster[:3]:
         member.restart()

@@ -9,7 +9,7 @@ use kodiak_node::command::admin_keys::{self, IssuedKey};
 use kodiak_node::command::{Request, client};
 use kodiak_node::config::endpoints::shell_word;
 use kodiak_node::destination::{Destination, PROFILE_HELP, has_default_node};
-use kodiak_node::output::say;
+use kodiak_node::output::{complain, say};
 use kodiak_node::profile::token::LoginToken;
 use kodiak_node::profile::{self, Profile};
 use kodiak_node::text::table;
@@ -79,7 +79,7 @@ pub fn login(arguments: Login) -> Result<()> {
         pin: token.pin,
         nodes: token.nodes,
     };
-    check_replaceable(&invited)?;
+    let replaced = check_replaceable(&invited)?;
 
     let request = Request::new::<admin_keys::Login>(json!({}));
     let key: IssuedKey = client::ask(&Destination::Profile(invited.clone().into()), &request)?;
@@ -90,6 +90,11 @@ pub fn login(arguments: Login) -> Result<()> {
     })?;
 
     let name = profile.name();
+    if let Some(old) = replaced.map(|old| old.key_name).filter(|old| *old != profile.key_name) {
+        complain(format_args!(
+            "Warning: the profile {name} had the key {old}. If no other computer uses it, run: kodiak admin revoke {old}"
+        ));
+    }
     if arguments.json {
         let file = &profile.file;
         say!(
@@ -116,9 +121,10 @@ pub fn login(arguments: Login) -> Result<()> {
 }
 
 /// Fails before the token is used up, if the profile could not be saved or would replace another cloud's.
-fn check_replaceable(new: &Profile) -> Result<()> {
-    if new.file.exists() {
-        let old = Profile::load(&new.file.to_string_lossy())?;
+/// Returns the profile that it replaces.
+fn check_replaceable(new: &Profile) -> Result<Option<Profile>> {
+    let old = new.file.exists().then(|| Profile::load(&new.file.to_string_lossy())).transpose()?;
+    if let Some(old) = &old {
         ensure!(
             old.pin == new.pin,
             "the profile {} belongs to another cloud. Choose another name with --profile",
@@ -127,7 +133,8 @@ fn check_replaceable(new: &Profile) -> Result<()> {
     }
     let probe = Profile { file: new.file.with_added_extension("new"), ..new.clone() };
     probe.save()?;
-    probe.remove()
+    probe.remove()?;
+    Ok(old)
 }
 
 /// See `kodiak logout --help`.

@@ -49,8 +49,9 @@ impl Commands {
             (_, effect) => effect == Effect::OwnKey && request.key.is_some(),
         };
         if !is_allowed {
+            let access = if command.effect == Effect::Reads { "read-only or full" } else { "full" };
             return Err(S3Error::denied(format!(
-                "`kodiak {name}` needs an admin key with full access, or the root key."
+                "`kodiak {name}` needs an admin key with {access} access, or the root key."
             )));
         }
         if command.effect == Effect::Reads {
@@ -107,7 +108,7 @@ impl AdminApi for Commands {
         let accepted = Event::Accepted {
             node: self.node.clone(),
             version: crate::process::version().to_owned(),
-            addresses: self.runner.addresses(),
+            addresses: self.runner.addresses().await,
         };
         let caller = Caller {
             user: request.principal.user,

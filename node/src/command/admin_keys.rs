@@ -90,18 +90,22 @@ impl Command for Token {
         };
 
         if settings.proxy.listen.ip().is_loopback() && settings.proxy.public_url.is_none() {
+            let own_url = token.nodes.get(&settings.cluster.node).cloned();
             complain(format_args!(
                 "Warning: this node listens only on {}. From another computer, forward that port, and give \
                  `kodiak login` its --address.",
-                settings.proxy.listen
+                own_url.unwrap_or_else(|| settings.proxy.listen.to_string())
             ));
         }
-        complain(format_args!(
-            "Run this on the other computer within {}:",
-            count(self.minutes as usize, "minute")
-        ));
+
+        let valid_until = [key.invited_until, key.expires].into_iter().flatten().min();
+        let deadline = match key.expires {
+            Some(end) if valid_until == Some(end) => format!("before the key expires at {}", date(end)),
+            _ => format!("within {}", count(self.minutes as usize, "minute")),
+        };
+        complain(format_args!("Run this on the other computer {deadline}:"));
         say!("kodiak login {}", token.text()?);
-        Outcome::of(json!({ "token": token.text()?, "expires": key.invited_until }))
+        Outcome::of(json!({ "token": token.text()?, "valid_until": valid_until.map(date) }))
     }
 }
 
@@ -119,7 +123,7 @@ impl Token {
 fn addresses(context: &Context) -> Result<BTreeMap<String, String>> {
     let runner = context.runner()?;
     runner.runtime.block_on(runner.refresh_addresses());
-    Ok(runner.addresses().into_iter().filter_map(|(node, url)| Some((node, url?))).collect())
+    Ok(runner.known_addresses().into_iter().filter_map(|(node, url)| Some((node, url?))).collect())
 }
 
 fn describe_scope(scope: Scope, account: &str) -> String {

@@ -14,7 +14,7 @@ use super::{Context, Needs, Outcome, Prepared, Request, openapi};
 use crate::config::layers::salvage;
 use crate::config::settings::Settings;
 use crate::config::{data, host_folder};
-use crate::destination::{Destination, folder_of};
+use crate::destination::{Destination, folder_of, has_default_node};
 use crate::local::{self, Greeting, Line};
 use crate::output::complain;
 use crate::output::redirect::{self, Event, Sink};
@@ -37,7 +37,10 @@ pub fn run(destination: &Destination, request: &Request, sink: Rc<dyn Sink>) -> 
         match destination {
             Destination::Local(config) => match local_node(config, &command)? {
                 Some(stream) => response.read_from_socket(stream, request)?,
-                None => return run_here(config, command, response.sink),
+                None => {
+                    return run_here(config, command, response.sink)
+                        .map_err(|error| with_hint(config, error));
+                }
             },
             remote => {
                 let other = avoiding(remote, command.leaving_node.as_deref());
@@ -124,6 +127,15 @@ impl Response<'_> {
         }
         Ok(())
     }
+}
+
+/// Says how to get started, if the command had neither a node nor a profile.
+fn with_hint(config: &Path, error: anyhow::Error) -> anyhow::Error {
+    if has_default_node() || folder_of(config) != data::default_folder() {
+        return error;
+    }
+    error
+        .context("this machine has no node. Start one with `kodiak up`, or reach a cloud with `kodiak login`")
 }
 
 /// The socket of a node that would run the command as this process would.

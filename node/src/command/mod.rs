@@ -293,7 +293,7 @@ impl Prepared {
         let entry = COMMANDS.iter().find(|entry| entry.name == request.name).with_context(|| {
             let version = crate::process::version();
             format!(
-                "the node runs Kodiak {version}, which has no command {:?}. Upgrade the node",
+                "the node runs Kodiak {version}, which has no command {:?}. Correct the name, or upgrade the node",
                 request.name
             )
         })?;

@@ -106,8 +106,10 @@ fn words(definition: &Command, parameters: &Parameters) -> Result<(Vec<String>, 
 pub(super) fn parse(definition: Command, parameters: &Parameters) -> Result<ArgMatches> {
     let is_known = |name: &&String| definition.get_arguments().any(|argument| argument.get_id() == *name);
     if let Some(name) = parameters.keys().find(|name| !is_known(name)) {
+        let known = Vec::from_iter(definition.get_arguments().map(|argument| argument.get_id().as_str()));
         bail!(
-            "the node runs Kodiak {}, whose `{}` has no parameter {name:?}. Leave it out, or upgrade the node",
+            "the node runs Kodiak {}, whose `{}` has no parameter {name:?}. Its parameters are {known:?}. \
+             Correct the name, or upgrade the node",
             crate::process::version(),
             definition.get_name()
         );

@@ -110,7 +110,13 @@ impl Command for List {
 
     fn run(self, context: &Context) -> Result<Outcome> {
         let account = account(&context.settings()?, self.account.account.as_deref())?;
-        let users = context.with_iam(async |iam| iam.list_users(&account).await)?;
+        let users = context.with_iam(async |iam| {
+            let users = iam.list_users(&account).await?;
+            if users.is_empty() {
+                require_account(iam, &account).await?;
+            }
+            Ok(users)
+        })?;
 
         let list = |names: &[String]| if names.is_empty() { "-".to_owned() } else { names.join(",") };
         let row = |user: &UserSummary| {

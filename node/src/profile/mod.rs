@@ -73,6 +73,11 @@ fn folder() -> Option<PathBuf> {
 
 /// The file of a profile, which need not exist. A name with a slash is a path.
 pub fn file_of(name: &str) -> Result<PathBuf> {
+    // The text may be a profile's content, so no error must quote it.
+    ensure!(
+        !name.contains('\n') && !name.contains("secret_key"),
+        "--profile and KODIAK_CLIENT_PROFILE take the name or path of a profile, not its content"
+    );
     if name.contains('/') {
         return Ok(std::path::absolute(name)?);
     }
@@ -97,6 +102,9 @@ impl Profile {
     pub fn load(name: &str) -> Result<Profile> {
         let file = file_of(name)?;
         let text = match std::fs::read_to_string(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound && Path::new(name).is_file() => {
+                bail!("there is no profile {name}. For the file in this directory, write ./{name}")
+            }
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 bail!("there is no profile {name}. Create it with `kodiak login`, or see `kodiak profiles`")
             }

@@ -217,7 +217,8 @@ impl S3Front {
         }
         Err(S3Error::denied(match scope {
             Scope::Apply => "This admin key may only run `kodiak apply` and `kodiak export`.",
-            _ => "This admin key is read-only, and cannot read objects or secrets.",
+            _ if call.is_read() => "This admin key is read-only, and cannot see objects or secrets.",
+            _ => "This admin key is read-only, and cannot change anything.",
         }))
     }
 }

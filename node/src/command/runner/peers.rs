@@ -24,6 +24,10 @@ use crate::query::Query;
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the members' addresses are used before they are asked for again.
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(60);
+/// The same, while some member has no known address. It may have just joined.
+const INCOMPLETE_ADDRESS_LIFETIME: Duration = Duration::from_secs(1);
+/// How long a hung member can delay a command that asks for its address.
+const ADDRESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The response is the result, or the text of an error.
 #[derive(Clone, Serialize, Deserialize)]
@@ -200,13 +204,20 @@ impl Runner {
         }
     }
 
-    /// Each member's S3 URL, as far as it is known now. It asks again in the background.
-    pub(crate) fn addresses(self: &Arc<Self>) -> BTreeMap<String, Option<String>> {
-        if self.exchange.addresses_asked.lock().is_none_or(|asked| asked.elapsed() > ADDRESS_LIFETIME) {
+    /// Each member's S3 URL. If the known ones may be outdated, it asks the members and waits briefly for them.
+    pub(crate) async fn addresses(self: &Arc<Self>) -> BTreeMap<String, Option<String>> {
+        let is_complete = self.known_addresses().values().all(Option::is_some);
+        let lifetime = if is_complete { ADDRESS_LIFETIME } else { INCOMPLETE_ADDRESS_LIFETIME };
+        let is_outdated = self.exchange.addresses_asked.lock().is_none_or(|asked| asked.elapsed() > lifetime);
+        if is_outdated {
             let runner = self.clone();
-            self.runtime.spawn(async move { runner.refresh_addresses().await });
+            let refresh = self.runtime.spawn(async move { runner.refresh_addresses().await });
+            let _ = tokio::time::timeout(ADDRESS_TIMEOUT, refresh).await;
         }
+        self.known_addresses()
+    }
 
+    pub(in crate::command) fn known_addresses(&self) -> BTreeMap<String, Option<String>> {
         let known = self.exchange.addresses.lock().clone();
         let members =
             self.members().into_iter().map(|member| (member.name.clone(), known.get(&member.name).cloned()));
