@@ -281,7 +281,7 @@ rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built fro
 	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/checksums_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/server_disks_from_release.py
 	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
-	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py::test_old_and_new_members_share_the_file tests/operator/placement_key_from_release.py
+	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py::test_old_and_new_members_share_the_file tests/operator/placement_key_from_release.py tests/operator/settings_from_release.py
 
 arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user
 	@binary=$$(scripts/cross-arm64) && KODIAK_ARM64=$$binary KODIAK=$$PWD/tests/clients/emulated \

@@ -87,6 +87,7 @@ codes! {
     LOCAL_VOLUMES = "local-volumes", Unprotected;
     LOCAL_STATE = "local-state", Unprotected;
     LOCAL_SERVER_DISKS = "local-server-disks", Unprotected;
+    RESTART_NEEDED = "restart-needed", Notice;
     OVERLOADED = "overloaded", Notice;
     SHARED_DISK = "shared-disk", Notice;
     DEVICE_UNUSED = "device-unused", Notice;

@@ -22,7 +22,7 @@
 //! 5. **Planes.** The wiring of the object store, and above it that of the database and the services. Modules:
 //!    `object_plane`, `observe`, `recovery`, `control_plane`.
 //! 6. **Operations.** Work that needs both planes. Modules: `first_start`, `bootstrap`, `checkpoint`, `reload`,
-//!    `health`, `review`, `command`.
+//!    `shared_settings`, `health`, `review`, `command`.
 //! 7. **Server.** The state of the running node, the listeners that respond from it, and the order of start and stop.
 //!    Modules: `running_node`, `rejoin`, `metrics`, `local_server`, `admin`, `proxy`, `listeners`, `supervisor`,
 //!    `serve`.
@@ -86,6 +86,7 @@ pub mod root_key;
 mod running_node;
 pub mod s3_client;
 pub mod serve;
+mod shared_settings;
 mod supervisor;
 pub mod systemd;
 pub mod text;

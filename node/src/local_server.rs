@@ -26,7 +26,7 @@ use crate::root_key;
 use crate::running_node::RunningNode;
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-const MAX_REQUEST: u64 = 64 << 10;
+const MAX_REQUEST: u64 = 512 << 10;
 
 /// Another user can take the name first. That must not keep the node from starting.
 pub fn bind(settings: &Settings) -> Option<UnixListener> {

@@ -20,6 +20,7 @@ use tokio::signal::unix::Signal;
 use crate::checkpoint::scheduler::Checkpoints;
 use crate::config::layers::entries::{Entries, dotted, is_within};
 use crate::config::layers::listing::{Row, values};
+use crate::config::layers::shared::history::History;
 use crate::config::layers::{Layers, POLICY_KEYS};
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
@@ -67,6 +68,10 @@ pub struct Reloader {
     applied: Mutex<Applied>,
     /// Why the last reload failed.
     error: Mutex<Option<String>>,
+    /// The keys that the last reload could not apply.
+    restart: Mutex<Vec<String>>,
+    /// The shared settings.
+    history: Mutex<History>,
 }
 
 struct Applied {
@@ -111,6 +116,8 @@ impl Reloader {
             settings: Mutex::new(Arc::new(settings.clone())),
             applied: Mutex::new(applied),
             error: Mutex::default(),
+            restart: Mutex::default(),
+            history: Mutex::new(settings.layers.shared().history.clone()),
         })
     }
 
@@ -124,12 +131,45 @@ impl Reloader {
         self.error.lock().clone()
     }
 
-    pub(crate) fn finding(&self) -> Option<Finding> {
-        let error = self.error()?;
-        Some(Code::SETTINGS_NOT_APPLIED.finding(format!(
-            "it keeps its previous settings, because the new ones are invalid ({error}). Correct them, and run \
-             `kodiak config reload`"
-        )))
+    pub(crate) fn pending_restart(&self) -> Vec<String> {
+        self.restart.lock().clone()
+    }
+
+    pub(crate) fn history(&self) -> History {
+        self.history.lock().clone()
+    }
+
+    /// The next reload applies it.
+    pub(crate) fn set_history(&self, history: History) {
+        *self.history.lock() = history;
+    }
+
+    /// What the sources say now. Blocks.
+    pub(crate) fn load(&self) -> Result<Settings> {
+        let (own, history) = (Settings::load_own(self.settings().layers.file())?, self.history());
+        if history.is_empty() { Ok(own) } else { own.with_shared(history) }
+    }
+
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        if let Some(error) = self.error() {
+            findings.push(Code::SETTINGS_NOT_APPLIED.finding(format!(
+                "it keeps its previous settings, because the new ones are invalid ({error}). Correct them, and run \
+                 `kodiak config reload`"
+            )));
+        }
+        for (section, problem) in &self.settings().layers.shared().invalid {
+            findings.push(Code::SETTINGS_NOT_APPLIED.finding(format!(
+                "it leaves out the shared settings of {section} ({problem}). Correct them with `kodiak config set`, \
+                 `unset` or `undo`"
+            )));
+        }
+        let restart = self.pending_restart();
+        if !restart.is_empty() {
+            findings
+                .push(Code::RESTART_NEEDED.finding(format!("restart it to apply {}", restart.join(", "))));
+        }
+        findings
     }
 
     /// `devices` has the devices and policies in use, which commands change without a restart.
@@ -171,7 +211,7 @@ impl Reloader {
     fn apply_settings(&self, devices: Option<&Settings>, dry_run: bool) -> Result<Changes> {
         let mut applied = self.applied.lock();
         let mut settings = Settings::clone(&self.settings());
-        let new = Settings::load(settings.layers.file())?;
+        let new = self.load()?;
         let mut changes = self.compare(&applied, &new, devices)?;
         settings.layers = Arc::new(settings.layers.with_sections(&new.layers, &SECTIONS));
         settings.proxy.remotes = new.proxy.remotes;
@@ -216,6 +256,7 @@ impl Reloader {
             membership.set_settings(shared);
         }
         applied.sections = contents;
+        self.restart.lock().clone_from(&changes.restart);
         *self.settings.lock() = Arc::new(settings);
         Ok(changes)
     }

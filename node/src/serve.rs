@@ -58,6 +58,7 @@ use crate::rejoin;
 use crate::reload::{self, Reloader};
 use crate::root_key::{RootKey, exchange};
 use crate::running_node::RunningNode;
+use crate::shared_settings::{self, SharedSettings};
 use crate::supervisor::Supervisor;
 use crate::supervisor::services::Environment;
 use crate::{https, local_server, memory, observe, process, recorder};
@@ -68,13 +69,14 @@ type Publish<'a> = &'a mut dyn FnMut(&Endpoints) -> Result<()>;
 /// Serves until SIGTERM or SIGINT. `publish` is called once the node serves, and again whenever the state of the
 /// control plane changes. In a `folder` of `kodiak up` identity gets its administrator.
 pub fn serve(
-    mut settings: Settings,
+    settings: Settings,
     folder: Option<&Path>,
     bootstrap: &Bootstrap,
     publish: Publish<'_>,
 ) -> Result<()> {
     require_distinct_devices(&settings.storage.devices)?;
     let log = process::log();
+    let mut settings = shared_settings::start::catch_up(settings)?;
     if !settings.log.is_default() {
         process::set_log_filter(&log, &settings.log);
     }
@@ -158,16 +160,18 @@ impl Process<'_> {
         control_plane: watch::Receiver<State>,
     ) -> Result<Arc<RunningNode>> {
         let Process { settings, folder, ref log, ref recorder, ref transport } = *self;
-        let ObjectPlane { store, node, jobs, member, time, witness, .. } = plane;
+        let ObjectPlane { store, node, jobs, member, time, witness, mirror, .. } = plane;
         let membership = member.as_ref().map(Enlisted::membership);
         let cluster = member.as_ref().map(|member| (member.membership(), member.peers.clone()));
-        let commands = Runner::new(settings, store, cluster)?;
         let checkpoints = Arc::new(OnceLock::new());
         let targets = reload::Targets {
             store: store.clone(),
             membership: membership.clone(),
             checkpoints: checkpoints.clone(),
         };
+        let reloader = Arc::new(Reloader::new(settings, log.clone(), targets)?);
+        let shared_settings = SharedSettings::new(reloader.clone(), mirror.clone(), cluster.clone());
+        let commands = Runner::new(settings, store, &shared_settings, cluster)?;
         Ok(Arc::new(RunningNode {
             observer: observe::observer(settings, store, node, member.as_ref(), recorder),
             recorder: recorder.clone(),
@@ -189,7 +193,8 @@ impl Process<'_> {
             commands,
             checkpoints,
             traffic: Arc::default(),
-            reloader: Arc::new(Reloader::new(settings, log.clone(), targets)?),
+            reloader,
+            shared_settings,
             root_key: RootKey::open(settings)?,
         }))
     }
@@ -365,7 +370,11 @@ impl Server<'_> {
                 self.register().await;
                 registered.notify_one();
             }
-            Box::pin(exchange::start(running.root_key_exchange())).await;
+            // A setting may have changed while the devices were being opened.
+            tokio::join!(
+                Box::pin(exchange::start(running.root_key_exchange())),
+                Box::pin(running.shared_settings.catch_up())
+            );
             let obstacle = Box::pin(self.obstacle(bootstrap)).await?;
             crate::first_start::confirm(self.settings)?;
             self.settings.layers.save_environment();
@@ -383,6 +392,7 @@ impl Server<'_> {
                 never = Box::pin(local_server::serve(commands, &self.running, &devices)) => Ok(never),
                 never = Box::pin(exchange::run(running.root_key_exchange())) => Ok(never),
                 never = Box::pin(reload::run(&running.reloader, hangups, || devices.settings())) => Ok(never),
+                never = Box::pin(running.shared_settings.run()) => Ok(never),
                 never = Box::pin(devices.supervise()) => Ok(never),
                 never = Box::pin(running.losses.run()) => Ok(never),
             }

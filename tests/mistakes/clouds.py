@@ -193,10 +193,12 @@ class Cloud:
         """Writes the contents. Returns a snapshot from halfway, and one from the end."""
         self._start_healthy()
         contents.write_first(Clients(self.nodes[0], credentials, self.clock, TIMEOUT))
+        self._command("config", "set", "proxy.issuer.early.url", "https://127.0.0.1:1")
         older = self._snapshot(f"{name}_older")
 
         self.clock.set(3)
         self._start_healthy()
+        self._command("config", "undo")
         self._grow()
         contents.write_second(Clients(self.nodes[0], credentials, self.clock, TIMEOUT))
         self._leave_orphan(credentials)

@@ -22,6 +22,8 @@ READING = {
     "cluster/status",
     "cluster/watch",
     "config",
+    "config/get",
+    "config/history",
     "host/list",
     "key/root",
     "logs",
@@ -220,7 +222,7 @@ def test_curl_gets_the_events_that_the_manual_shows(cloud):
         ("v1/later", b"", "has no command"),
         ("v2/status", b"", "admin API is below"),
         ("v1/status", b"[]", "not a JSON object"),
-        ("v1/status", b" " * 20_000, "is longer than"),
+        ("v1/status", b" " * 600_000, "is longer than"),
     ],
     ids=["parameter", "command", "version", "array", "size"],
 )

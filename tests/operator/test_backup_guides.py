@@ -1,5 +1,6 @@
 """The procedures that copy data, to a backup or between two stores, print what their guides show."""
 
+import json
 import random
 import re
 import tomllib
@@ -15,6 +16,14 @@ pytestmark = pytest.mark.long
 VERSIONING = {"VersioningConfiguration": {"Status": "Enabled"}}
 
 
+def share(reader, sections):
+    lines = [
+        f"{section}.{key} = {json.dumps(value)}" for section, keys in sections.items() for key, value in keys.items()
+    ]
+    (reader.folder / "settings.toml").write_text("\n".join(lines))
+    reader.run("kodiak config set --file settings.toml")
+
+
 def set_up_replication(source, target, remote):
     """Steps 2 to 4 of replication.md, whose remote is `offsite`."""
     _, create_key, set_rules = blocks("replication.md", "Set it up", "sh")
@@ -24,8 +33,7 @@ def set_up_replication(source, target, remote):
     [section] = blocks("remotes.md", "Add a remote", "toml")
     keys = tomllib.loads(section)["proxy"]["remote"]["offsite"]
     keys |= {"endpoint": target.node.endpoints()["s3"]["url"], "access_key": access_key, "secret_key": secret_key}
-    source.node.configure(f"proxy.remote.{remote}", **keys)
-    source.run("kodiak config reload")
+    share(source, {f"proxy.remote.{remote}": keys})
 
     source.run(set_rules.replace("offsite", remote))
 
@@ -81,8 +89,7 @@ def test_buckets_are_imported_from_minio(new_node, root):
         keys = tomllib.loads(blocks(reader.page, "Import the buckets", "toml")[0])["proxy"]["remote"]["minio"]
         del keys["ca_file"]
         keys |= {"endpoint": minio.url, "access_key": minio.keys[0], "secret_key": minio.keys[1]}
-        reader.node.configure("proxy.remote.minio", **keys)
-        reader.run("kodiak config reload")
+        share(reader, {"proxy.remote.minio": keys})
 
         reader.follow("Import the buckets")
     finally:
@@ -157,8 +164,8 @@ def test_a_checkpoint_is_written_and_restored(cloud, new_node):
     sections = tomllib.loads(blocks(old.page, "Set up checkpoints", "toml")[0])
     s3 = far.endpoints()["s3"]
     keys = {name: s3[name] for name in ("access_key", "secret_key")}
-    cloud.configure("proxy.remote.offsite", endpoint=s3["url"], **keys)
-    cloud.configure("checkpoint", **sections["checkpoint"]).restart()
+    share(old, {"proxy.remote.offsite": keys | {"endpoint": s3["url"]}, "checkpoint": sections["checkpoint"]})
+    cloud.restart()
     old.follow("Set up checkpoints")
     cloud.down()
 

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 from framework import Cluster, run
-from framework.guide import AMOUNT, Reader, steps
+from framework.guide import AMOUNT, Reader, blocks, steps
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs root, for network namespaces")]
 
@@ -148,3 +148,12 @@ def test_a_node_is_drained_and_removed_from_the_laptop(reader, cluster):
 
     assert "3 of 3 nodes" in reader.run("kodiak status")
     assert "node remove n1" in reader.run("kodiak audit user=kodiak:admin-key/laptop")
+
+
+def test_the_guide_to_changing_settings(reader):
+    reader.page = "shared-settings.md"
+    [section] = blocks(reader.page, "Change several settings together", "toml")
+    (reader.folder / "events.toml").write_text(section.replace("hooks.example.com", "127.0.0.1:1"))
+
+    for heading in "Change a setting", "Change several settings together", "Take a change back":
+        reader.follow(heading)

@@ -1,7 +1,8 @@
-//! `kodiak config`: shows, checks and reloads the settings.
+//! `kodiak config`: shows, changes, checks and reloads the settings.
 
 mod listeners;
 mod services;
+mod set;
 mod storage;
 
 use std::path::PathBuf;
@@ -9,6 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use kodiak_node::command::config::{Reload, Show};
+use kodiak_node::command::shared_settings::{Get, ShowHistory, Undo, Unset};
 use kodiak_node::config::data;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::layout::Shortfall;
@@ -22,8 +24,8 @@ may be temporary, such as an unmounted disk, are warnings. The node may be runni
 end or other node is contacted.";
 
 const SHOW: &str = "Example: kodiak config | grep remote
-Without a subcommand, this prints each setting with its source, and hides secrets. Later sources win: kodiak.toml,
-kodiak.d/*.toml, the directories of KODIAK_CONFIG_DIRS, and variables such as KODIAK__PROXY__S3__REGION.";
+Without a subcommand, this prints each setting with its source, and hides secrets. Later sources win: `kodiak config set`,
+kodiak.toml, kodiak.d/*.toml, the directories of KODIAK_CONFIG_DIRS, and variables such as KODIAK__PROXY__S3__REGION.";
 
 /// See `kodiak config --help`.
 #[derive(Args, Debug)]
@@ -37,6 +39,11 @@ pub struct Config {
 
 #[derive(Subcommand, Debug)]
 enum ConfigCommand {
+    Set(set::SetWithFiles),
+    Unset(Invocation<Unset>),
+    Get(Invocation<Get>),
+    History(Invocation<ShowHistory>),
+    Undo(Invocation<Undo>),
     Reload(Invocation<Reload>),
     /// Validate a configuration file, with its rings, devices, keys, listen addresses and services.
     #[command(after_help = CHECK)]
@@ -67,6 +74,11 @@ impl Findings {
 pub fn run(arguments: Config) -> Result<()> {
     match arguments.command {
         None => arguments.show.run(),
+        Some(ConfigCommand::Set(command)) => command.run(),
+        Some(ConfigCommand::Unset(command)) => command.run(),
+        Some(ConfigCommand::Get(command)) => command.run(),
+        Some(ConfigCommand::History(command)) => command.run(),
+        Some(ConfigCommand::Undo(command)) => command.run(),
         Some(ConfigCommand::Reload(command)) => command.run(),
         Some(ConfigCommand::Check { file, data }) => check(file, data),
     }
@@ -76,6 +88,8 @@ fn check(file: Option<PathBuf>, data: Option<PathBuf>) -> Result<()> {
     let file = file.unwrap_or_else(|| data.unwrap_or_else(data::default_folder).join(data::CONFIG));
     let settings = Settings::load(&file)?;
     let mut findings = Findings::default();
+    let shared = settings.layers.shared();
+    findings.warnings.extend(shared.damage.iter().chain(shared.invalid.values()).cloned());
     storage::check(&settings, &mut findings);
     let folder = file.parent().map(|folder| data::resolve(&folder.join("."))).unwrap_or_default();
     // Unreadable rings have been reported above.

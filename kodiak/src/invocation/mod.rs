@@ -46,6 +46,10 @@ impl<T: Command> Invocation<T> {
         self.request.parameters.get(name)
     }
 
+    pub fn set_parameter(&mut self, name: &str, value: serde_json::Value) {
+        self.request.parameters.insert(name.to_owned(), value);
+    }
+
     /// Prints the command's output, and ends the process if its exit code is not 0.
     pub fn run(mut self) -> Result<()> {
         let destination = self.destination()?;

@@ -8,14 +8,19 @@ use kodiak_auth::Secret;
 use kodiak_compute::Driver;
 use kodiak_volume::BackendSettings;
 
-use super::remote::Remote;
+use super::remote::{Head, Remote};
 use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
-use crate::config::layers::{RECOVERED, with_recovered};
+use crate::config::layers::shared::file::{self as shared_file, SharedFile};
+use crate::config::layers::shared::history::History;
+use crate::config::layers::{Layers, RECOVERED, with_recovered};
 use crate::config::ports::member_address;
 use crate::config::settings::{Settings, units};
 use crate::config::shared_volumes::SHARED_CAPACITY;
 use crate::control_plane::descriptor::SERVICES;
 use crate::recovery::kit::Kit;
+
+/// The sections that say where the checkpoints are.
+const LOCATION: [&str; 2] = ["checkpoint", "proxy.remote"];
 
 /// The cloud that a kit is from.
 pub struct Origin {
@@ -23,6 +28,7 @@ pub struct Origin {
     /// With the paths of the kit.
     pub settings: Settings,
     pub remote: Remote,
+    shared: History,
 }
 
 impl Origin {
@@ -31,6 +37,11 @@ impl Origin {
         if let Some(overrides) = kit.files.remove(Path::new(RECOVERED)) {
             kit.configuration = with_recovered(&kit.configuration, &overrides)?;
         }
+        let shared = kit.shared_settings()?;
+        let files = shared_file::named_files(&shared).into_iter();
+        kit.files.extend(files.map(|content| (shared_file::path_of(&content), content.into_bytes())));
+        let mut located = Layers::inline_shared(&kit.configuration, shared.clone(), &LOCATION)
+            .context("cannot parse the kit's configuration")?;
         if let Some(file) = changes {
             let read = || {
                 anyhow::Ok(
@@ -38,24 +49,35 @@ impl Origin {
                         .map_err(|error| anyhow::anyhow!("{}", error.message()))?,
                 )
             };
-            let mut table = kit.configuration.parse()?;
+            let mut table = located.parse()?;
             read()
                 .and_then(|changes| merge(&mut table, changes, ""))
                 .with_context(|| format!("cannot use {}", file.display()))?;
-            kit.configuration = table.to_string();
+            located = table.to_string();
+            kit.configuration.clone_from(&located);
         }
-        let settings = units::parse(&kit.configuration).context("cannot parse the kit's configuration")?;
-        let own = settings.checkpoint.as_ref().context(
+        let parse = |text: &str| units::parse(text).context("cannot parse the kit's configuration");
+        let (settings, located) = (parse(&kit.configuration)?, parse(&located)?);
+        let own = located.checkpoint.as_ref().context(
             "the kit is from another cloud, or was written before [checkpoint] was set. \
              Use the newest kit of the cloud to restore, or give that section and its remote with --settings",
         )?;
-        own.check(&settings)?;
-        let remote = Remote::with_keys(&settings, |path| match kit.files.get(path) {
+        own.check(&located)?;
+        let remote = Remote::with_keys(&located, |path| match kit.files.get(path) {
             Some(content) => Ok(content.clone()),
             None if path.is_absolute() => std::fs::read(path),
             None => Err(std::io::Error::other("it is not in the kit, so its path must be absolute")),
         })?;
-        Ok(Origin { kit, settings, remote })
+        Ok(Origin { kit, settings, remote, shared })
+    }
+
+    /// Gives the store in `folder` the shared settings of the kit and of a checkpoint.
+    pub fn write_shared_settings(&self, folder: &Path, head: Option<&Head>) -> Result<()> {
+        let file = SharedFile::of(&Settings::load_own(&folder.join(CONFIG))?);
+        let mut history = file.read()?;
+        history.merge(self.shared.clone());
+        history.merge(head.map(|head| head.shared_settings.clone()).unwrap_or_default());
+        file.write(&history)
     }
 
     /// Writes the kit's files that `settings` names. It replaces none.

@@ -33,6 +33,7 @@ use tokio::task::spawn_blocking;
 
 use super::relocate::Uncovered;
 use super::snapshot::Scratch;
+use crate::config::layers::shared::history::History;
 use crate::config::settings::Settings;
 use crate::text::printable;
 
@@ -80,6 +81,8 @@ pub struct Head {
     /// Whether the bucket had versioning enabled.
     #[serde(default)]
     pub is_versioned: bool,
+    #[serde(default, skip_serializing_if = "History::is_empty")]
+    pub shared_settings: History,
 }
 
 /// Where a bucket is replicated to.

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::remote::{Head, Remote, Series, VERSIONED};
 use crate::config::data::OPENRC;
+use crate::config::layers::shared::file::SharedFile;
 use crate::config::settings::{CheckpointSettings, Settings};
 use crate::control_plane::control::Control;
 use crate::output::with_causes;
@@ -32,6 +33,7 @@ pub struct Checkpoints {
     pub(super) node: String,
     pub(super) folder: PathBuf,
     pub(super) scratch: PathBuf,
+    pub(super) shared_file: SharedFile,
     /// The folder of the volumes' write logs.
     pub(super) logs: Option<PathBuf>,
     pub(super) store: Arc<Store>,
@@ -61,6 +63,7 @@ impl Checkpoints {
             node: all.cluster.node.clone(),
             folder: folder.map_or_else(|| all.cluster.placement_key.with_file_name("."), PathBuf::from),
             scratch: all.database.file.with_file_name("checkpoint.tmp"),
+            shared_file: SharedFile::of(all),
             logs: all.volume.as_ref().map(|it| it.exports.clone()),
             store: control.store.clone(),
             database: control.database.clone(),

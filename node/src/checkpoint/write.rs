@@ -19,6 +19,7 @@ use super::remote::{FORMAT, Head, Replica, head_name};
 use super::scheduler::Checkpoints;
 use super::snapshot::{Scratch, Snapshot};
 use super::upload::Upload;
+use crate::config::layers::shared::history::History;
 use crate::s3_client::Target;
 use crate::transfers::{Client, Kind, Report};
 
@@ -86,6 +87,7 @@ impl Checkpoints {
             replicas: self.replicas().await.unwrap_or(replicas),
             openrc: self.openrc().await.ok().or(openrc),
             is_versioned: series.remote.is_versioned(),
+            shared_settings: self.shared_settings().await?,
         };
         pins.renew().await?;
         series.put(&head_name(run), serde_json::to_vec(&head)?.into()).await?;
@@ -95,6 +97,11 @@ impl Checkpoints {
             Collector { series, index: &index, pins }.expire(&[&[run], &head.earlier[..]].concat()).await;
         index.file.db.close().await;
         Ok((head, expired.context("cannot delete the expired checkpoints")))
+    }
+
+    async fn shared_settings(&self) -> Result<History> {
+        let file = self.shared_file.clone();
+        tokio::task::spawn_blocking(move || file.read()).await?
     }
 
     /// Leaves all deletions of chunks suspended. Also returns the number of volumes that lack flushed writes.

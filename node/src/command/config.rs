@@ -79,6 +79,10 @@ fn show(settings: &Settings) -> Result<Outcome> {
     for row in &rows {
         say!("{:<60}  # {}", format!("{} = {}", row.key, row.value), row.source);
     }
+    let shared = settings.layers.shared();
+    list("# Shared, but overridden on this node", &Vec::from_iter(shared.overridden.keys().cloned()));
+    list("# Shared, but invalid on this node", &Vec::from_iter(shared.invalid.keys().cloned()));
+    shared.damage.iter().for_each(|damage| complain(format_args!("Warning: {damage}.")));
     list("# Run `kodiak config reload` to apply", &reload);
     list("# Restart the node to apply", &restart);
     Outcome::of(json!({ "settings": rows, "needs_reload": reload, "needs_restart": restart }))

@@ -27,6 +27,7 @@ pub mod queue;
 pub mod root_key;
 mod runner;
 pub mod running;
+pub mod shared_settings;
 mod space;
 pub mod status;
 pub mod user;
@@ -46,6 +47,11 @@ const COMMANDS: &[Entry] = &[
     Entry::of::<logs::Logs>(),
     Entry::of::<config::Show>(),
     Entry::of::<config::Reload>(),
+    Entry::of::<shared_settings::Set>(),
+    Entry::of::<shared_settings::Unset>(),
+    Entry::of::<shared_settings::Undo>(),
+    Entry::of::<shared_settings::Get>(),
+    Entry::of::<shared_settings::ShowHistory>(),
     Entry::of::<clock::Confirm>(),
     Entry::of::<root_key::Root>(),
     Entry::of::<checkpoint::Create>(),
@@ -114,6 +120,11 @@ pub trait Command: Args + Send + 'static {
 
     /// The member that the command may remove. That member cannot see the command to its end.
     fn leaving_node(&self) -> Option<&str> {
+        None
+    }
+
+    /// What logs and the audit trail show in place of arguments that may be secret.
+    fn masked_arguments(&self) -> Option<String> {
         None
     }
 
@@ -244,6 +255,7 @@ type Work = Box<dyn FnOnce(&Context) -> Result<Outcome> + Send>;
 struct Parsed {
     effect: Effect,
     leaving_node: Option<String>,
+    masked_arguments: Option<String>,
     work: Work,
 }
 
@@ -268,6 +280,7 @@ impl Entry {
                 Ok(Parsed {
                     effect: command.effect(),
                     leaving_node: command.leaving_node().map(str::to_owned),
+                    masked_arguments: command.masked_arguments(),
                     work: Box::new(|context| command.run(context)),
                 })
             },
@@ -285,6 +298,7 @@ pub(crate) struct Prepared {
     pub effect: Effect,
     entry: &'static Entry,
     leaving_node: Option<String>,
+    masked_arguments: Option<String>,
     work: Work,
 }
 
@@ -298,8 +312,8 @@ impl Prepared {
             )
         })?;
         let matches = parameters::parse(entry.definition(), &request.parameters)?;
-        let Parsed { effect, leaving_node, work } = (entry.parse)(&matches)?;
-        Ok(Prepared { request, effect, entry, leaving_node, work })
+        let Parsed { effect, leaving_node, masked_arguments, work } = (entry.parse)(&matches)?;
+        Ok(Prepared { request, effect, entry, leaving_node, masked_arguments, work })
     }
 
     /// The value of `--node`.
@@ -308,7 +322,10 @@ impl Prepared {
     }
 
     /// The command line that makes this request, without `kodiak`.
-    fn describe(&self) -> String {
-        parameters::command_line(&self.entry.definition(), &self.request.parameters)
+    pub fn describe(&self) -> String {
+        match &self.masked_arguments {
+            Some(arguments) => format!("{} {arguments}", self.entry.name),
+            None => parameters::command_line(&self.entry.definition(), &self.request.parameters),
+        }
     }
 }

@@ -23,6 +23,8 @@ use kodiak_storage_node::{IndexSettings, NodeSettings};
 use serde::{Deserialize, Serialize};
 
 use crate::config::layers::Layers;
+use crate::config::layers::shared::file::SharedFile;
+use crate::config::layers::shared::history::History;
 use crate::config::roles::{self, Role, Roles};
 
 pub use audit::AuditSettings;
@@ -309,8 +311,31 @@ impl MetricsSettings {
 }
 
 impl Settings {
-    /// Reads and checks a file, with its drop-in files and variables.
+    /// Reads and checks a file, with its drop-in files, variables and the node's copy of the shared settings.
     pub fn load(path: &Path) -> Result<Settings> {
+        let own = Settings::load_own(path)?;
+        match SharedFile::of(&own).read() {
+            Ok(history) if history.is_empty() => Ok(own),
+            Ok(history) => own.with_shared(history),
+            Err(error) => Ok(Settings { layers: Arc::new(own.layers.with_damaged_shared(&error)), ..own }),
+        }
+    }
+
+    pub(crate) fn with_shared(&self, history: History) -> Result<Settings> {
+        Settings::of_layers(&self.layers.with_shared(history, &SharedFile::of(self).folder()?))
+    }
+
+    /// The values of the node's own files and variables.
+    pub(crate) fn without_shared(&self) -> Result<Settings> {
+        Settings::of_layers(&self.layers.without_shared())
+    }
+
+    fn of_layers(layers: &Layers) -> Result<Settings> {
+        layers.settings()?.with_paths_from(layers.file().parent().unwrap_or(Path::new(".")))
+    }
+
+    /// Like [`Settings::load`], without the shared settings.
+    pub(crate) fn load_own(path: &Path) -> Result<Settings> {
         if !path.exists()
             && let Ok(reason) = std::fs::read_to_string(path.with_file_name(crate::config::data::WAITING))
         {
@@ -326,6 +351,12 @@ impl Settings {
 
     /// Makes relative paths start at `folder`, and checks the result.
     pub fn resolve(self, folder: &Path) -> Result<Settings> {
+        let settings = self.with_paths_from(folder)?;
+        settings.check()?;
+        Ok(settings)
+    }
+
+    fn with_paths_from(self, folder: &Path) -> Result<Settings> {
         let mut settings = self;
         let cluster = &mut settings.cluster;
         let rings = cluster.account_ring.iter_mut().chain(&mut cluster.container_ring);
@@ -356,7 +387,6 @@ impl Settings {
         settings.host.resolve(&std::path::absolute(folder.join("."))?);
         settings.tls.as_mut().map(|tls| tls.resolve_paths(folder)).transpose()?;
         services::resolve_paths(&mut settings, folder);
-        settings.check()?;
         Ok(settings)
     }
 

@@ -105,13 +105,18 @@ pub fn differences(nodes: &BTreeMap<String, Facts>) -> Vec<Finding> {
         }
     }
 
+    let awaits_restart =
+        nodes.values().flat_map(|facts| &facts.findings).any(|it| it.is(Code::RESTART_NEEDED));
+    let advice = match awaits_restart {
+        true => "Restart the nodes that need it first",
+        false => "Correct kodiak.toml, or the file that it names, so that they are the same",
+    };
     let mut findings = Vec::new();
     for ((name, _), groups) in settings.into_iter().filter(|(_, groups)| groups.len() > 1) {
         let mut groups: Vec<String> = groups.values().map(|nodes| nodes.join(", ")).collect();
         groups.sort();
         findings.push(Code::SETTINGS_DIFFER.finding(format!(
-            "Nodes disagree on {name}: one value on {}. Correct kodiak.toml, or the file that it names, so that they \
-             are the same.",
+            "Nodes disagree on {name}: one value on {}. {advice}.",
             groups.join("; another on ")
         )));
     }

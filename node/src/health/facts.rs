@@ -92,7 +92,7 @@ impl Monitor {
         facts.findings.extend(node.findings);
         facts.reload_error = node.reloader.error();
         facts.traffic = node.traffic.by_minute();
-        facts.findings.extend(node.reloader.finding().into_iter().chain(node.root_key.finding()));
+        facts.findings.extend(node.reloader.findings().into_iter().chain(node.root_key.finding()));
         facts.findings.extend(overload::finding(
             kodiak_proxy::overload::last_refusal(),
             kodiak_proxy::overload::last_full_backlog(),

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::config::layers::shared::file::{self as shared_file, SharedFile};
 use crate::config::settings::Settings;
 use crate::placement;
 
@@ -125,6 +126,16 @@ impl Mirror {
         let _saving = self.saving.lock();
         if let Err(error) = self.collect().and_then(|state| self.write(&state)) {
             tracing::warn!("failed to copy the node's state to its devices: {error:#}");
+        }
+        self.copy_shared_settings();
+    }
+
+    /// A start restores a damaged, missing or older file from these copies.
+    fn copy_shared_settings(&self) {
+        let file = SharedFile::of(&self.settings.lock());
+        let history = file.read().ok().filter(|history| !history.is_empty());
+        if let Some(content) = history.and_then(|history| file.encrypt(&history).ok()) {
+            self.node.copy_to_devices(shared_file::FILE, &content);
         }
     }
 

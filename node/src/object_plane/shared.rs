@@ -110,6 +110,10 @@ fn read_key(path: &Path) -> Result<String> {
 impl Shared {
     /// What this machine has.
     pub fn of(settings: &Settings) -> Result<Shared> {
+        if !settings.layers.shared().history.is_empty() {
+            // In a new member's kodiak.toml, the values of `kodiak config set` would hide later changes.
+            return Shared::of(&settings.without_shared()?);
+        }
         let placement_key = read_key(&settings.cluster.placement_key)?;
         let mut users = settings.users.clone();
         // Members compare what they have: the order says nothing.

@@ -49,6 +49,8 @@ pub enum Query {
     IsOrphan(BlockKey, ObjectPath),
     /// A question for the member's [`crate::command::Runner`].
     Command(serde_json::Value),
+    /// A question for the member's [`crate::shared_settings::SharedSettings`].
+    SharedSettings(serde_json::Value),
 }
 
 impl Query {

@@ -14,6 +14,8 @@ use toml_edit::{DocumentMut, Formatted, value};
 use super::cipher;
 use crate::config::data::{self, CONFIG, IDENTITY_KEY, OPENRC, PLACEMENT_KEY};
 use crate::config::endpoints::shell_word;
+use crate::config::layers::shared::file::{self as shared_file, SharedFile};
+use crate::config::layers::shared::history::History;
 use crate::config::layers::{Layers, RECOVERED};
 use crate::config::settings::Settings;
 use crate::root_key;
@@ -117,7 +119,24 @@ impl Kit {
         if !overrides.is_empty() {
             files.insert(RECOVERED.into(), overrides.to_string().into_bytes());
         }
+        let shared = SharedFile::of(settings);
+        let history = shared.read()?;
+        if !history.is_empty() {
+            let home = if settings.cluster.folder.is_some() { HOME } else { "" };
+            files.insert(Path::new(home).join(shared_file::FILE), shared.encrypt(&history)?);
+        }
         Ok(Kit { configuration: document.to_string(), files })
+    }
+
+    /// The settings of `kodiak config set` when the kit was written.
+    pub(crate) fn shared_settings(&self) -> Result<History> {
+        let places = [HOME, ""].map(|home| Path::new(home).join(shared_file::FILE));
+        let Some(content) = places.iter().find_map(|place| self.files.get(place)) else {
+            return Ok(History::default());
+        };
+        let history =
+            self.files.get(Path::new(PLACEMENT_KEY)).and_then(|key| shared_file::decrypt(key, content));
+        history.context("cannot decrypt the kit's shared settings")
     }
 
     pub fn save(&self, file: &Path, passphrase: &str) -> Result<()> {
@@ -155,6 +174,15 @@ pub fn fingerprint(folder: &Path, settings: &Settings) -> Result<String> {
         cluster.remove("peers");
     }
     let mut digest = Sha256::new_with_prefix(table.to_string());
+    // The disks and the checkpoints have the other shared settings, but a restore needs these to find a checkpoint.
+    if let Some(checkpoint) = &settings.checkpoint {
+        let remote = format!("proxy.remote.{}.", checkpoint.remote);
+        for (key, (value, _)) in settings.layers.shared().history.values() {
+            if ["checkpoint.remote", "checkpoint.bucket"].contains(&key) || key.starts_with(&remote) {
+                digest.update(format!("{key} = {value}\n"));
+            }
+        }
+    }
     let keys = [&settings.cluster.placement_key].into_iter().chain(&settings.proxy.encryption.root_key);
     for key in keys.chain(settings.identity.iter().map(|identity| &identity.master_key)) {
         digest.update(read(key)?);

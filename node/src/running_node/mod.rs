@@ -31,6 +31,7 @@ use crate::reload::Reloader;
 use crate::review::Stock;
 use crate::root_key::RootKey;
 use crate::root_key::exchange::Exchange;
+use crate::shared_settings::SharedSettings;
 use crate::traffic::History;
 use crate::witness::Witness;
 
@@ -51,6 +52,7 @@ pub struct RunningNode {
     pub observer: Arc<Observer>,
     pub traffic: Arc<History>,
     pub reloader: Arc<Reloader>,
+    pub shared_settings: Arc<SharedSettings>,
     pub root_key: Arc<RootKey>,
     pub time: Arc<Timekeeper>,
     pub losses: LossWatch,
@@ -81,7 +83,7 @@ impl RunningNode {
             traffic: &self.traffic,
             control_plane: &self.control_plane,
             is_member: self.membership.is_some(),
-            findings: self.commands.findings(),
+            findings: self.commands.findings().into_iter().chain(self.shared_settings.finding()).collect(),
         };
         self.health.facts(sources).await
     }

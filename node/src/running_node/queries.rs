@@ -35,6 +35,9 @@ impl RunningNode {
             Query::Command(question) => {
                 serde_json::to_string(&Box::pin(self.commands.respond(question)).await)
             }
+            Query::SharedSettings(question) => {
+                serde_json::to_string(&Box::pin(self.shared_settings.respond(question)).await)
+            }
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
             Query::UnlistedLoss(subject) => {

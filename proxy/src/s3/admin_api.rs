@@ -34,7 +34,7 @@ pub const ROOT: &str = "_admin";
 pub const DOCUMENT: &str = "openapi.json";
 /// How the path of a command continues below [`ROOT`].
 pub const VERSION: &str = "v1/";
-const MAX_BODY: usize = 16 << 10;
+const MAX_BODY: usize = 512 << 10;
 
 /// An authenticated request of an administrator.
 #[non_exhaustive]

@@ -43,7 +43,19 @@ const LAYERS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("planes", &["object_plane", "observe", "recovery", "control_plane"]),
-    ("operations", &["first_start", "bootstrap", "checkpoint", "reload", "health", "review", "command"]),
+    (
+        "operations",
+        &[
+            "first_start",
+            "bootstrap",
+            "checkpoint",
+            "reload",
+            "shared_settings",
+            "health",
+            "review",
+            "command",
+        ],
+    ),
     (
         "server",
         &[

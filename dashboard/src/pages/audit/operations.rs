@@ -168,6 +168,7 @@ const OPERATIONS: &[(&[&str], Verb, &[Slot])] = &[
     (&["EnableUser"], ENABLE, &[USER]),
     (&["SetBucketQuota"], CHANGE_PART, &[BUCKET, Word(t("quota"))]),
     (&["ResetAdminPassword"], RESET_PART, &[Resource(t("user")), Word(t("password"))]),
+    (&["ChangeSettings"], CHANGE, &[Resource(t("shared settings"))]),
     (&["ReloadSettings"], RELOAD, &[]),
     (&["ConfirmCleanup"], CONFIRM_CLEANUP, &[]),
     (&["ConfirmClock"], CONFIRM_CLOCK, &[]),

@@ -11,7 +11,9 @@ use kodiak_node::checkpoint::remote::{Head, Remote, Replica, Series};
 use kodiak_node::checkpoint::restore::{MARKER, Restore, check_empty, check_target};
 use kodiak_node::config::data;
 use kodiak_node::config::endpoints::shell_word;
+use kodiak_node::config::layers::Layers;
 use kodiak_node::config::roles::Role;
+use kodiak_node::config::settings::Settings;
 use kodiak_node::config::settings::units;
 use kodiak_node::layout::initial::StorageOptions;
 use kodiak_node::output::say;
@@ -112,9 +114,17 @@ impl Arguments {
     }
 }
 
-fn warn_of_upload(remote: &Remote, folder: &Path) {
+fn warn_of_upload(remote: &Remote, folder: &Path) -> Result<()> {
     say!("\nOnce started, this cloud uploads a full copy of its data to {}.", remote.name);
-    say!("For a rehearsal, first remove [checkpoint] from {}.", folder.join(data::CONFIG).display());
+    let config = folder.join(data::CONFIG);
+    if Layers::read(&config)?.table().contains_key("checkpoint") {
+        say!("For a rehearsal, first remove [checkpoint] from {}.", config.display());
+    }
+    let settings = Settings::load(&config)?;
+    if settings.layers.shared().history.values().keys().any(|key| key.starts_with("checkpoint.")) {
+        say!("For a rehearsal, first run: kodiak config unset checkpoint --data {}", shell_word(folder));
+    }
+    Ok(())
 }
 
 /// Ignores the port, which may be in use until the restored cloud starts.
@@ -169,6 +179,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         "restore a node with the api and volume roles first"
     );
     mark()?;
+    origin.write_shared_settings(folder, chosen.as_ref().map(|(_, head)| head))?;
     let (is_member, lacks_tls) =
         (settings.cluster.folder.is_some(), origin.settings.tls.is_some() && settings.tls.is_none());
     let mut restore = Restore { origin, folder, settings, accept_loss: arguments.accept_loss };
@@ -178,7 +189,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     let restored = restored.context("no checkpoint was chosen")?;
     restore.finish(&restored)?;
-    warn_of_upload(&origin.remote, folder);
+    warn_of_upload(&origin.remote, folder)?;
     say!("\nRestored checkpoint {}. Next:", restored.checkpoint);
     if is_member {
         say!("  Stop each node that is not restored yet, and run the same command there.");

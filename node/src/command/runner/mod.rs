@@ -31,6 +31,7 @@ use crate::finding::{Code, Finding};
 use crate::local::Greeting;
 use crate::output::redirect::{self, Caller, Event};
 use crate::output::{complain, with_causes};
+use crate::shared_settings::SharedSettings;
 use job::Job;
 pub use job::{Events, Running};
 
@@ -56,6 +57,7 @@ pub struct Runner {
     /// Those of the start.
     pub(super) settings: Settings,
     store: Weak<Store>,
+    shared_settings: Weak<SharedSettings>,
     cluster: Option<(Weak<Membership>, Arc<TlsPeers>)>,
     front: OnceLock<Weak<S3Front>>,
     control_plane: Mutex<Option<ControlPlane>>,
@@ -87,6 +89,7 @@ impl Runner {
     pub fn new(
         settings: &Settings,
         store: &Arc<Store>,
+        shared_settings: &Arc<SharedSettings>,
         cluster: Option<(Arc<Membership>, Arc<TlsPeers>)>,
     ) -> Result<Arc<Runner>> {
         Ok(Arc::new(Runner {
@@ -95,6 +98,7 @@ impl Runner {
             config: std::path::absolute(settings.layers.file())?,
             settings: settings.clone(),
             store: Arc::downgrade(store),
+            shared_settings: Arc::downgrade(shared_settings),
             cluster: cluster.map(|(membership, peers)| (Arc::downgrade(&membership), peers)),
             front: OnceLock::new(),
             control_plane: Mutex::default(),
@@ -136,6 +140,10 @@ impl Runner {
 
     pub(super) fn store(&self) -> Result<Arc<Store>> {
         self.store.upgrade().context("the node is stopping")
+    }
+
+    pub(super) fn shared_settings(&self) -> Result<Arc<SharedSettings>> {
+        self.shared_settings.upgrade().context("the node is stopping")
     }
 
     pub(super) fn control_plane(&self) -> Result<ControlPlane> {

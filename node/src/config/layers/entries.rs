@@ -37,6 +37,8 @@ pub enum Origin {
     Default,
     Line(PathBuf, usize),
     Variable(String),
+    /// A revision of the shared settings.
+    Shared(u64),
 }
 
 impl fmt::Display for Origin {
@@ -45,6 +47,7 @@ impl fmt::Display for Origin {
             Origin::Default => f.write_str("default"),
             Origin::Line(file, line) => write!(f, "{}, line {line}", file.display()),
             Origin::Variable(name) => write!(f, "variable {name}"),
+            Origin::Shared(revision) => write!(f, "shared, revision {revision}"),
         }
     }
 }

@@ -152,7 +152,7 @@ pub(super) fn expected_type(key: &[String], known: &Entries) -> String {
 }
 
 /// Text stays text wherever the key takes it, so that a secret such as `1e5` or `true` is not changed.
-fn value_of(text: &str, expected: &str) -> Result<Value> {
+pub(super) fn value_of(text: &str, expected: &str) -> Result<Value> {
     let literal = text.parse::<Value>().ok();
     if text == "\"\"" {
         Ok("".into())

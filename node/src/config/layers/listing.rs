@@ -9,7 +9,7 @@ use super::entries::{Entries, Entry, Origin, dotted};
 use crate::config::settings::Settings;
 use crate::config::settings::units::keys::matches;
 
-const HIDDEN: &str = "(hidden)";
+pub(super) const HIDDEN: &str = "(hidden)";
 /// Secrets whose names do not show it. A Cinder driver's options can have any name.
 const SECRETS: [&str; 5] = [
     "user.*.key",
@@ -73,7 +73,7 @@ impl Layers {
     }
 }
 
-fn is_secret(entry: &Entry) -> bool {
+pub(super) fn is_secret(entry: &Entry) -> bool {
     let path: Vec<&str> = entry.key.iter().map(String::as_str).collect();
     let name = path.last().copied().unwrap_or_default();
     let has_credentials = |text: &str| text.contains("://") && text.contains(['@', '?']);

@@ -1,4 +1,5 @@
 //! The sources of the settings: `kodiak.toml`, then drop-in files, then variables. The last two are *overrides*.
+//! [`shared`] settings apply to the keys that none of them sets.
 
 pub(crate) mod entries;
 mod environment;
@@ -7,6 +8,7 @@ pub mod inherited;
 pub mod listing;
 mod near_miss;
 pub mod salvage;
+pub mod shared;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -50,6 +52,7 @@ pub struct Layers {
     file: PathBuf,
     text: String,
     base: Entries,
+    shared: shared::Shared,
     overrides: Entries,
     environment: Environment,
 }
@@ -69,8 +72,7 @@ impl Layers {
     fn with_text(file: &Path, text: String) -> Result<Layers> {
         let base = files::parse(file, &text)?;
         let environment = Environment::read(file)?;
-        let mut layers =
-            Layers { file: file.to_owned(), text, base, overrides: Entries::default(), environment };
+        let mut layers = Layers { file: file.to_owned(), text, base, environment, ..Layers::default() };
 
         let beside = file.with_file_name(DROP_INS);
         if beside.is_symlink() || beside.exists() {
@@ -91,6 +93,7 @@ impl Layers {
 
     fn merged(&self) -> Entries {
         let mut merged = self.base.clone();
+        merged.merge(&self.shared.entries);
         merged.merge(&self.overrides);
         merged
     }
@@ -102,11 +105,12 @@ impl Layers {
 
     /// The settings, with paths as they were written. An error names the source of the wrong value.
     pub fn settings(&self) -> Result<Settings> {
-        let settings = if self.overrides.0.is_empty() {
+        let settings = if self.overrides.0.is_empty() && self.shared.entries.0.is_empty() {
             units::parse(&self.text).with_context(|| format!("cannot parse {}", self.file.display()))?
         } else {
             let locate = |key: &[String]| {
-                let entry = self.overrides.within(key).or_else(|| self.base.within(key));
+                let sources = [&self.overrides, &self.shared.entries, &self.base];
+                let entry = sources.into_iter().find_map(|entries| entries.within(key));
                 entry.map_or_else(|| self.file.display().to_string(), |entry| entry.origin.to_string())
             };
             units::parse_merged(&toml::to_string(&self.table())?, Some(&locate))
@@ -138,7 +142,9 @@ impl Layers {
         };
         let base = mix(&self.base, &newer.base);
         let overrides = mix(&self.overrides, &newer.overrides);
-        Layers { text: base.table().to_string(), base, overrides, ..self.clone() }
+        let mut shared = newer.shared.clone();
+        shared.entries = mix(&self.shared.entries, &newer.shared.entries);
+        Layers { text: base.table().to_string(), base, shared, overrides, ..self.clone() }
     }
 
     /// For a command that is about to change these dotted keys in `kodiak.toml`.

@@ -46,7 +46,7 @@ fn readable_layers(folder: &Path) -> Option<Layers> {
         overrides.merge(&files::readable_drop_ins(&other));
     }
 
-    let mut layers = Layers { file, text, base, overrides, environment };
+    let mut layers = Layers { file, text, base, overrides, environment, ..Layers::default() };
     let variables = layers.environment.entries(layers.merged()).unwrap_or_default();
     layers.overrides.merge(&variables);
     Some(layers)
