@@ -13,6 +13,7 @@
 
 mod api;
 mod assets;
+mod commands;
 mod context;
 mod error;
 mod i18n;

@@ -230,6 +230,8 @@ def test_only_cloud_administrators_use_the_admin_api(cloud):
             ("POST", "checkpoints", 409),
             ("POST", "hosts/none/drain", 404),
             ("GET", "hosts/none/drain", 404),
+            ("POST", "commands/node/drain", 400),
+            ("GET", "commands/config/history", 200),
         ]:
             url, headers = f"{cloud.url}/admin/v1/{route}", {"X-Auth-Token": token}
             response = requests.request(method, url, headers=headers, json={} if method == "POST" else None)

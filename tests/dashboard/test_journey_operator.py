@@ -3,7 +3,6 @@
 import json
 import random
 import re
-import shlex
 import time
 
 import pytest
@@ -118,8 +117,6 @@ def test_find_and_replace_a_failed_disk(store, disks, disk, open_browser):
     ui.at("Health")
     tiles = ui.main.locator(".disk")
     expect(tiles.locator(".badge")).to_have_text(["Up", "Failed", "Up"])
-    command = tiles.locator("code").inner_text()
-    assert command == "kodiak device replace d2 PATH"
     ui.check("operator-failed-disk")
 
     ui.main.get_by_role("link", name="How to replace a disk").click()
@@ -128,7 +125,11 @@ def test_find_and_replace_a_failed_disk(store, disks, disk, open_browser):
     ui.page.go_back()
     ui.at("Health")
 
-    store.kodiak(*shlex.split(command.replace("PATH", str(disk("new", 256))))[1:])
+    new = disk("new", 256)
+    tiles.filter(has_text="Failed").get_by_role("button", name="Replace").click()
+    assert ui.send({"Path": str(new)}, check="operator-replace-disk").ok
+    assert ui.commands[-1] == f"kodiak device replace --node local d2 {new}"
+    ui.close()
     store.kodiak("cluster", "watch")
     until(lambda: ui.page.locator(".title .badge").inner_text() == "Healthy", "the page to report the repair")
     expect(tiles.locator(".badge")).to_have_text(["Up"] * 3)

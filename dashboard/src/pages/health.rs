@@ -1,9 +1,11 @@
 //! The health of the store, for administrators.
 
 mod details;
+mod disks;
 pub mod findings;
 mod jobs;
 mod picture;
+mod settings;
 mod sites;
 
 use askama::Template;
@@ -67,10 +69,16 @@ pub async fn page(cx: Context) -> Result<Page> {
     page.status = Some(verdict(&assessment.health));
     let (current, blocks) = match cx.param("tab") {
         "sites" => ("sites", sites::blocks(&cx, &assessment).await),
+        "settings" => ("settings", settings::blocks(&cx).await?),
         "details" => ("details", details::blocks(&status)),
         _ => ("", summary(&cx, &assessment, &status)),
     };
-    let tabs = [("", t("Summary")), ("sites", t("Other sites")), ("details", t("Details"))];
+    let tabs = [
+        ("", t("Summary")),
+        ("sites", t("Other sites")),
+        ("settings", t("Settings")),
+        ("details", t("Details")),
+    ];
     let link = |(tab, label): (&str, Text)| {
         Link::new(label, url("/health", &[("tab", tab)])).current(tab == current)
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 use hyper::{Response, StatusCode};
 use kodiak_proxy::http::{ResponseBody, full, streamed};
@@ -16,6 +16,8 @@ use crate::command::{Command, Effect, Events, Prepared, Request, Runner, openapi
 use crate::config::settings::Settings;
 use crate::output::redirect::{Caller, Event};
 use crate::output::with_causes;
+
+pub(super) const EVENTS: &str = "application/x-ndjson";
 
 pub struct Commands {
     runner: Arc<Runner>,
@@ -90,6 +92,13 @@ fn lines(events: &[Event]) -> Bytes {
     events.iter().map(line).collect::<String>().into()
 }
 
+pub(super) fn event_lines(events: Events) -> impl Stream<Item = Bytes> {
+    stream::unfold(events, async |mut events: Events| {
+        let batch = events.next_batch().await;
+        (!batch.is_empty()).then(|| (lines(&batch), events))
+    })
+}
+
 fn respond(content_type: &str, body: ResponseBody) -> Result<Response<ResponseBody>, S3Error> {
     // nginx would otherwise hold the events back.
     let builder = Response::builder().header("x-accel-buffering", "no");
@@ -115,12 +124,8 @@ impl AdminApi for Commands {
             address: Some(request.address),
             admin_key: request.key.map(|key| key.access_key),
         };
-        let next = async |mut events: Events| {
-            let batch = events.next_batch().await;
-            (!batch.is_empty()).then_some((batch, events))
-        };
-        let batches =
-            stream::iter([vec![accepted]]).chain(stream::unfold(self.runner.start(command, caller), next));
-        respond("application/x-ndjson", streamed(batches.map(|batch| Ok(lines(&batch)))))
+        let events =
+            stream::iter([lines(&[accepted])]).chain(event_lines(self.runner.start(command, caller)));
+        respond(EVENTS, streamed(events.map(Ok)))
     }
 }

@@ -3,6 +3,7 @@
 mod actions;
 mod capacity;
 pub mod commands;
+mod dashboard_commands;
 mod nodes;
 pub mod signed;
 mod views;
@@ -32,8 +33,9 @@ cloud_admin = "role:admin and (system_scope:all or is_admin_project:True)"
 RetryJobs = "rule:cloud_admin"
 CreateCheckpoint = "rule:cloud_admin"
 BeginDrainHost = "rule:cloud_admin"
+RunCommand = "rule:cloud_admin"
 "#;
-const MAX_BODY: usize = 1024;
+const MAX_BODY: usize = 512 << 10;
 const MAX_FAILED_JOBS: u32 = 50;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -70,6 +72,8 @@ pub fn start(running: &Arc<RunningNode>, wiring: &mut Wiring<'_>) -> anyhow::Res
         .post("/admin/v1/checkpoints", "CreateCheckpoint", actions::create_checkpoint)
         .get("/admin/v1/hosts/{name}/drain", "cloud_admin", actions::show_drain)
         .post("/admin/v1/hosts/{name}/drain", "BeginDrainHost", actions::start_drain)
+        .get("/admin/v1/commands/{group}/{name}", "cloud_admin", dashboard_commands::read)
+        .post("/admin/v1/commands/{group}/{name}", "RunCommand", dashboard_commands::run)
         .into_router(Arc::new(admin), gate);
     let errors = kodiak_service::error::keystone;
     Ok(framed(

@@ -1,5 +1,7 @@
 //! The control plane's failed jobs, and the forms of the Health page.
 
+use super::disks::{add_disk, drain_node, remove_disk, replace_disk};
+use super::settings::{edit_setting, set_settings, undo_revision, unset_setting};
 use super::sites::{create_checkpoint, finish_import, start_import, verify_replication};
 use crate::api::Service;
 use crate::context::Context;
@@ -18,6 +20,14 @@ pub static OPERATIONS: Kind = Kind {
         action!(start_import, t("Import a bucket")),
         action!(finish_import, t("Finish import")),
         action!(verify_replication, t("Verify")),
+        action!(add_disk, t("Add a disk")),
+        action!(replace_disk, t("Replace")),
+        action!(remove_disk, t("Remove")),
+        action!(drain_node, t("Drain")),
+        action!(set_settings, t("Change settings")),
+        action!(edit_setting, t("Edit")),
+        action!(unset_setting, t("Unset")),
+        action!(undo_revision, t("Undo")),
     ],
     ..Kind::BASE
 };

@@ -2,10 +2,11 @@
 
 use askama::Template;
 
+use super::OPERATIONS;
 use crate::i18n::t;
 use crate::manual;
 use crate::status::{Disk, Node};
-use crate::ui::{Badge, Meter, Tone, bytes, count, icon, quote};
+use crate::ui::{Badge, Button, Meter, Tone, bytes, count, icon};
 
 #[derive(Template)]
 #[template(path = "nodes.html")]
@@ -16,6 +17,7 @@ struct NodeBox {
     state: Badge,
     problem: Option<String>,
     disks: Vec<DiskBox>,
+    buttons: Vec<Button>,
 }
 
 struct DiskBox {
@@ -24,30 +26,33 @@ struct DiskBox {
     state: Badge,
     meters: Vec<Meter>,
     failure: Option<Failure>,
+    buttons: Vec<Button>,
 }
 
 struct Failure {
     reason: String,
-    command: String,
     procedure: String,
 }
 
 impl Picture {
     /// `nodes` also has the nodes without a disk.
     pub fn new(nodes: &[Node], disks: &[Disk]) -> Picture {
-        Picture(nodes.iter().map(|node| NodeBox::new(node, disks)).collect())
+        Picture(nodes.iter().map(|node| NodeBox::new(node, disks, nodes.len() > 1)).collect())
     }
 }
 
 impl NodeBox {
-    fn new(node: &Node, disks: &[Disk]) -> NodeBox {
+    fn new(node: &Node, disks: &[Disk], has_peers: bool) -> NodeBox {
         // A node that is down has one entry, without devices.
         let (outages, mut own): (Vec<&Disk>, Vec<&Disk>) =
             disks.iter().filter(|disk| disk.node == node.name).partition(|disk| disk.devices.is_empty());
         let problem = outages.iter().find_map(|it| it.problem.clone());
         own.sort_by_key(|disk| disk.devices.first().map(|name| (name.len(), name.clone())));
+        let offers = [("add_disk", problem.is_none()), ("drain_node", has_peers && !own.is_empty())];
+        let offered = offers.into_iter().filter(|(_, is_offered)| *is_offered);
 
         NodeBox {
+            buttons: offered.map(|(action, _)| OPERATIONS.button(action, &[("node", &node.name)])).collect(),
             name: node.name.clone(),
             state: if problem.is_some() { Badge::new(t("Down"), Tone::Bad) } else { Badge::of("up") },
             problem,
@@ -74,14 +79,16 @@ impl DiskBox {
     fn new(disk: &Disk, all: &[Disk]) -> DiskBox {
         let name = disk.devices.join(", ");
         let class = disk.class.clone();
+        let devices = disk.devices.iter().map(|name| ("device", name.as_str()));
+        let target = Vec::from_iter([("node", disk.node.as_str())].into_iter().chain(devices));
+        let buttons = ["replace_disk", "remove_disk"].map(|action| OPERATIONS.button(action, &target)).into();
         if let Some(reason) = &disk.problem {
             let failure = Failure {
                 reason: reason.replace('`', ""),
-                command: format!("kodiak device replace {} PATH", quote(&name)),
                 procedure: manual::href("recovery.md#a-disk-failed"),
             };
             let state = Badge::new(t("Failed"), Tone::Bad);
-            return DiskBox { name, class, state, meters: Vec::new(), failure: Some(failure) };
+            return DiskBox { name, class, state, meters: Vec::new(), failure: Some(failure), buttons };
         }
 
         let mut meters = vec![Meter::new(t("Used"), used(disk), disk.size_bytes as i64, bytes)];
@@ -97,7 +104,7 @@ impl DiskBox {
             meters.push(Meter::new(t("Partitions"), filled, disk.partitions as i64, count).without_warning());
             state = Badge::new(t("Backfilling"), Tone::Warning);
         }
-        DiskBox { name, class, state, meters, failure: None }
+        DiskBox { name, class, state, meters, failure: None, buttons }
     }
 }
 
