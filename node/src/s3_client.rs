@@ -1,9 +1,9 @@
 //! How commands call the administrative routes of a running server's S3 listener.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use hyper::{Method, Request, StatusCode, Uri};
 use kodiak_auth::Secret;
@@ -139,24 +139,9 @@ impl Connection {
         body: Vec<u8>,
         mut receive: impl FnMut(&[u8]) -> Result<()>,
     ) -> Result<()> {
-        let Connection { client, http, runtime, timeout: pause } = self;
-        let mut request = reqwest::Request::try_from(client.sign(Method::POST, path, body)?)?;
-        *request.timeout_mut() = Some(Duration::MAX);
+        let Connection { runtime, timeout: pause, .. } = self;
         runtime.block_on(async {
-            let unreachable = || format!("cannot reach {}", client.endpoint);
-            let sent = timeout(*pause, http.execute(request)).await.with_context(unreachable)?;
-            let mut response = sent.with_context(unreachable)?;
-            let status = response.status();
-            if !status.is_success() {
-                let body = timeout(*pause, response.bytes()).await?.context("cannot read the response")?;
-                ensure!(
-                    ![StatusCode::METHOD_NOT_ALLOWED, StatusCode::NOT_IMPLEMENTED].contains(&status),
-                    "{} has no admin API. This command needs Kodiak 0.5.0 or later there",
-                    client.endpoint
-                );
-                bail!(describe_failure(&client.endpoint, status, &body));
-            }
-
+            let mut response = self.post(path, body).await?;
             let mut unread = Vec::new();
             // The lines tell the caller whether the response is complete.
             while let Ok(Ok(Some(chunk))) = timeout(*pause, response.chunk()).await {
@@ -167,6 +152,38 @@ impl Connection {
             }
             Ok(())
         })
+    }
+
+    /// Returns a successful response. A wrong clock must not keep an operator from the commands that report it.
+    async fn post(&self, path: &str, body: Vec<u8>) -> Result<reqwest::Response> {
+        let Connection { client, http, timeout: pause, .. } = self;
+        let unreachable = || format!("cannot reach {}", client.endpoint);
+        let mut server_time = None;
+        loop {
+            let now = server_time.unwrap_or_else(SystemTime::now);
+            let mut request =
+                reqwest::Request::try_from(client.sign(Method::POST, path, body.clone(), now)?)?;
+            *request.timeout_mut() = Some(Duration::MAX);
+            let sent = timeout(*pause, http.execute(request)).await.with_context(unreachable)?;
+            let response = sent.with_context(unreachable)?;
+            let status = response.status();
+            if status.is_success() {
+                return Ok(response);
+            }
+
+            // Without TLS, anyone could have a request signed for a time of their choice.
+            let date = date_of(&response).filter(|_| client.endpoint.scheme_str() == Some("https"));
+            let error = timeout(*pause, response.bytes()).await?.context("cannot read the response")?;
+            ensure!(
+                ![StatusCode::METHOD_NOT_ALLOWED, StatusCode::NOT_IMPLEMENTED].contains(&status),
+                "{} has no admin API. This command needs Kodiak 0.5.0 or later there",
+                client.endpoint
+            );
+            let failure = describe_failure(&client.endpoint, status, &error);
+            let is_skewed = matches!(failure.split_once(':'), Some(("RequestTimeTooSkewed", _)));
+            ensure!(is_skewed && server_time.is_none() && date.is_some(), failure);
+            server_time = date;
+        }
     }
 
     pub fn endpoint(&self) -> &Uri {
@@ -193,6 +210,13 @@ impl Connection {
             Ok(body.to_vec())
         })
     }
+}
+
+fn date_of(response: &reqwest::Response) -> Option<SystemTime> {
+    let date = response.headers().get(hyper::header::DATE)?.to_str().ok()?;
+    time::OffsetDateTime::parse(date, &time::format_description::well_known::Rfc2822)
+        .ok()
+        .map(SystemTime::from)
 }
 
 fn describe_failure(endpoint: &Uri, status: StatusCode, body: &[u8]) -> String {

@@ -39,6 +39,23 @@ def test_data_outlives_a_killed_container_and_new_keys(podman):
     assert not any(SECRET in podman.log(name) for name in ("first", "twin", "second"))
 
 
+def test_another_container_administers_it_with_only_a_profile(podman):
+    def laptop(*arguments):
+        options = ["--rm", "--network=host", "--volume=laptop:/data", "--env=KODIAK_CLIENT_PROFILE=/data/cloud.toml"]
+        podman.create("laptop", *options, arguments=arguments)
+        return podman("start", "--attach", "laptop").stdout
+
+    start(podman, "first", *KEYS)
+    laptop("login", json.loads(podman("exec", "first", "kodiak", "admin", "token", "laptop", "--json").stdout)["token"])
+    laptop("config", "set", "proxy.token_life", "2h")
+    podman("kill", "first")
+
+    start(podman, "second", *KEYS)
+    [row] = json.loads(laptop("config", "get", "--json"))["settings"]
+    assert (row["value"], row["needs_restart"]) == ("2h", False)
+    assert "one" in laptop("bucket", "list")
+
+
 def test_any_user_of_group_0_can_run_it_as_on_openshift(root, podman):
     # Unlike a volume, which podman gives to the container's user, this keeps the image's owner and mode.
     image = podman("image", "mount", podman.image).stdout.strip()

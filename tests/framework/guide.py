@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import sys
 import textwrap
 from collections.abc import Sequence
@@ -13,6 +14,9 @@ from .node import Node
 from .wait import wait_until
 
 DOCS = Path(__file__).parents[2] / "docs"
+
+#: The guides under "Operate" in the manual's index. Their commands must work with only a profile.
+OPERATE = re.findall(r"\(([\w-]+\.md)\)", (DOCS / "README.md").read_text().split("## Operate\n")[1].split("\n## ")[0])
 
 #: Text that differs from run to run, and what stands for it in a comparison.
 VARYING = {
@@ -87,7 +91,10 @@ def is_shown(printed: str, shown: str, varying: Sequence[str] = ()) -> bool:
 
 
 class Reader:
-    """A user with a shell, who has pasted the settings that `kodiak up --all` prints for one node."""
+    """A user with a shell, who has pasted the settings that `kodiak up --all` prints for one node.
+
+    In a guide of `OPERATE`, the shell's `kodiak` is `remote_kodiak`.
+    """
 
     def __init__(self, page: str, node: Node) -> None:
         self.page = page
@@ -108,6 +115,16 @@ class Reader:
         if not self.folder.exists():
             (self.folder / "bin").mkdir(parents=True)
             (self.folder / "bin/kodiak").symlink_to(Path(os.environ["KODIAK"]).resolve())
+
+            words = [
+                sys.executable,
+                "-I",
+                str(Path(__file__).with_name("remote_kodiak.py")),
+                str(self.folder / "bin/kodiak"),
+            ]
+            (self.folder / "remote").mkdir()
+            (self.folder / "remote/kodiak").write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
+            (self.folder / "remote/kodiak").chmod(0o755)
 
     def follow(self, heading: str) -> str:
         """Runs the steps under a heading, and returns their output."""
@@ -150,6 +167,9 @@ class Reader:
         if self.is_remote:
             return shell | {"XDG_CONFIG_HOME": f"{self.folder}/.config", "XDG_DATA_HOME": f"{self.folder}/.local"}
 
+        # A reader with a wrapper has a network of its own, which the relay does not reach.
+        if self.page in OPERATE and not self.wrapper:
+            shell["PATH"] = f"{self.folder / 'remote'}:{shell['PATH']}"
         shell["KODIAK_DATA"] = str(self.node.folder)
         if (self.node.folder / "clouds.yaml").exists():
             shell |= {"OS_CLIENT_CONFIG_FILE": str(self.node.folder / "clouds.yaml"), "OS_CLOUD": "kodiak"}

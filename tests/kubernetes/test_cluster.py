@@ -1,5 +1,6 @@
 """The life of a cluster under a checked load. The tests of a layout share one installation."""
 
+import json
 import re
 
 import images
@@ -58,6 +59,36 @@ def test_an_application_writes_with_its_own_limited_key(cluster):
     assert lab.kubectl("logs", "gallery").stdout.split() == ["200", "403"]
     assert cluster.client().get_object(Bucket="photos", Key="first")["Body"].read() == b"picture"
     assert requests.get(f"{cluster.url(9001)}/login").ok
+
+
+def test_a_pod_with_only_a_profile_administers_the_cluster(cluster):
+    def laptop(*arguments, check=True):
+        return lab.kubectl("exec", "laptop", "--", "kodiak", *arguments, check=check)
+
+    container = {
+        "name": "laptop",
+        "image": cluster.get("pod/kodiak-0")["spec"]["containers"][0]["image"],
+        "command": ["sleep", "3600"],
+        "env": [{"name": "KODIAK_CLIENT_PROFILE", "value": "/dev/shm/cloud.toml"}],
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+    }
+    context = {"runAsNonRoot": True, "runAsUser": 1000, "seccompProfile": {"type": "RuntimeDefault"}}
+    spec = {"containers": [container], "securityContext": context}
+    lab.create({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "laptop"}, "spec": spec})
+    wait("the pod runs", lambda: cluster.get("pod/laptop")["status"]["phase"] == "Running")
+    token = json.loads(cluster.cli("admin", "token", "laptop", "--json").stdout)["token"]
+
+    laptop("login", "--address", f"{cluster.host}:9000", token)
+    laptop("config", "set", "proxy.token_life", "2h")
+    cluster.delete(0)
+
+    assert "any 1 node" in wait("the status is complete", lambda: laptop("status").stdout, retry_on=AssertionError)
+    rows = json.loads(laptop("config", "get", "--json").stdout)["settings"]
+    assert [(row["nodes"], row["needs_restart"]) for row in rows] == [
+        (["kodiak-0"], False),
+        (["kodiak-1", "kodiak-2"], True),
+    ]
+    cluster.wait_until_ready()
 
 
 def test_a_rolling_restart_with_a_new_key_fails_no_request(cluster, load):

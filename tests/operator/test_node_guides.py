@@ -69,6 +69,7 @@ def test_a_clock_that_has_jumped_is_confirmed(new_node):
     reader = Reader("clocks.md", node.up(*STORE_ONLY, "--devices", 1, **faulty(node)))
     status, confirm = steps(reader.page, "The clock is wrong")
 
+    reader.run("kodiak cluster status")
     fault(node, clock=2 * 3600)
     reader.take_until_shown(status)
     reader.take(confirm)
@@ -122,13 +123,15 @@ def test_leaked_keys_are_revoked(node, keys):
 def test_the_credential_key_is_rotated(node, keys):
     reader = Reader("key-rotation.md", node)
     reader.values |= keys
-    reader.varying = [r"\b[0-9a-f]{16}\b"]
+    reader.values["laptop"] = node.name
+    reader.varying = [r"\b[0-9a-f]{16}\b", r"KDAK\w+"]
     rotate, retire = steps(reader.page, "Rotate the key")
 
     reader.take(rotate)
     user_key, limited_key = keys.values()
     iam(node).delete_access_key(UserName="app", AccessKeyId=user_key)
     node.cli("key", "revoke", limited_key)
+    reader.run(blocks(reader.page, "Rotate the key", "sh")[0])
 
     # Without the option, the command refuses for 48 hours.
     reader.take(Step(f"{retire.command} --force", retire.shown))

@@ -57,7 +57,9 @@ def test_mistakes_with_profiles_say_what_to_do(node, new_laptop):
     laptop = new_laptop()
     assert "`kodiak login`" in laptop.refusal("status")
 
+    assert "must be HOST:PORT" in laptop.refusal("login", "--address", "localhost", token_of(node, "unused"))
     laptop.log_in(node, "earlier")
+    assert "On node local: This node has no recovery kit" in laptop.cli("status", check=False).stdout
     assert "kodiak admin revoke earlier" in laptop.cli("login", token_of(node, "later")).stderr
 
     content = laptop.profile_file().read_text()

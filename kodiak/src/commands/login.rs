@@ -59,7 +59,8 @@ fn parse_address(address: &str, token: &LoginToken) -> Result<String> {
     let is_origin = |url: &Url| {
         ["http", "https"].contains(&url.scheme()) && url.as_str() == url.origin().ascii_serialization() + "/"
     };
-    let url = Url::parse(&url).ok().filter(is_origin);
+    let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let url = Url::parse(&url).ok().filter(|url| is_origin(url) && (has_port || address.contains("://")));
     Ok(url
         .with_context(|| format!("--address must be HOST:PORT, not {address:?}"))?
         .origin()

@@ -142,7 +142,11 @@ impl Summary {
     ) -> Result<Summary> {
         let reports = || nodes.iter().flat_map(|node| &node.status).map(|status| &status.report);
         let may_fail = margins(placement, nodes);
-        let reminder = reminder(folder);
+        let on_node = |text: String| match crate::output::redirect::is_remote() {
+            true => format!("On node {}: {text}", settings.cluster.node),
+            false => text,
+        };
+        let reminder = reminder(folder).map(on_node);
         let mut summary = Summary {
             health: Health::Healthy,
             nodes: Count { up: 0, total: nodes.len() },

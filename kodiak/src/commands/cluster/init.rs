@@ -19,6 +19,7 @@ use kodiak_node::layout;
 use kodiak_node::object_plane::member;
 use kodiak_node::object_plane::shared::SharedIdentity;
 use kodiak_node::output::say;
+use kodiak_node::text::count;
 use kodiak_ring::RingBuilder;
 use kodiak_storage_api::{ErasureCode, Protection};
 
@@ -145,7 +146,7 @@ fn create(arguments: Init) -> Result<()> {
     data::write_settings(&folder, &settings)?;
     drop(lock);
     let shown = folder.display();
-    say!("Created cluster {cluster} with node {node} and {} devices in {shown}.", slots.len());
+    say!("Created cluster {cluster} with node {node} and {} in {shown}.", count(slots.len(), "device"));
     say!("{}", layout::of_new_store(&Settings::load(&folder.join(data::CONFIG))?)?);
     disks::warn_if_shared(&slots);
     say!("{services}");

@@ -1,6 +1,6 @@
 //! Signs the requests that `kodiak` commands send to a running server.
 
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use http::{Method, Request, Uri};
 use kodiak_auth::Secret;
@@ -45,8 +45,14 @@ impl AdminClient {
 
     /// A signed request for a path that needs no escaping.
     #[doc(hidden)]
-    pub fn sign(&self, method: Method, path: &str, body: Vec<u8>) -> http::Result<Request<Vec<u8>>> {
-        self.signed("s3", method, path, "", body)
+    pub fn sign(
+        &self,
+        method: Method,
+        path: &str,
+        body: Vec<u8>,
+        now: SystemTime,
+    ) -> http::Result<Request<Vec<u8>>> {
+        self.signed_at(now, "s3", method, (path, ""), body)
     }
 
     pub(in crate::s3) fn signed(
@@ -57,9 +63,20 @@ impl AdminClient {
         query: &str,
         body: Vec<u8>,
     ) -> http::Result<Request<Vec<u8>>> {
+        self.signed_at(SystemTime::now(), service, method, (path, query), body)
+    }
+
+    fn signed_at(
+        &self,
+        now: SystemTime,
+        service: &str,
+        method: Method,
+        (path, query): (&str, &str),
+        body: Vec<u8>,
+    ) -> http::Result<Request<Vec<u8>>> {
         let AdminClient { endpoint, region, access_key, secret_key } = self;
         let host = endpoint.authority().map_or("", |authority| authority.as_str());
-        let time = amz_time(UNIX_EPOCH.elapsed().ok().map(|since| since.as_secs()));
+        let time = amz_time(now.duration_since(UNIX_EPOCH).ok().map(|since| since.as_secs()));
         let date = time.split('T').next().unwrap_or("");
         let payload = hex::encode(Sha256::digest(&body));
         let headers = format!("host:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n");
