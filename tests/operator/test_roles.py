@@ -69,6 +69,19 @@ def test_the_storage_role_follows_the_devices(new_node, root):
 
 
 @pytest.mark.long
+def test_a_member_with_every_role_starts_after_its_last_device_was_removed(new_node):
+    first = new_node().init("--replicas", 1, "--part-power", 4).up()
+    node = new_node("n2").join(first, "--devices", 1).up()
+    wait_for_data(first)
+
+    node.cli("device", "remove", "d1")
+    wait_for_data(first)
+
+    assert node.config.read_text().count('roles = ["proxy"]') == 1
+    assert node.restart().s3().list_buckets()["Buckets"] == []
+
+
+@pytest.mark.long
 def test_a_proxy_can_ask_an_api_node_instead_of_the_database(new_node, new_database):
     first = new_node().init("--replicas", 1, "--part-power", 4, KODIAK_DATABASE=new_database()).up()
     admin, login = Administrator(first), first.endpoints()["identity"]

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::path::Path;
 use std::str::FromStr;
 
 use anyhow::{Context, Result, bail, ensure};
 use kodiak_compute::ProcessRole;
 use serde::{Deserialize, Serialize};
 
+use crate::config::layers::Layers;
 use crate::config::settings::{Settings, services};
 
 /// A part of the cloud that can run in a process of its own.
@@ -83,10 +85,16 @@ impl fmt::Display for Roles {
 }
 
 /// Turns the storage role on with a node's first device, and off with its last one unless no role would be left.
-pub fn follow_devices(document: &mut toml_edit::DocumentMut, has_devices: bool) -> Result<()> {
+pub fn follow_devices(document: &mut toml_edit::DocumentMut, file: &Path, has_devices: bool) -> Result<()> {
     let listed = document.get("roles").and_then(toml_edit::Item::as_array);
     let names = listed.map(|list| list.iter().filter_map(toml_edit::Value::as_str).collect::<Vec<_>>());
     let mut roles = names.map_or_else(|| Ok(Roles::default()), |names| names.join(",").parse())?;
+    if roles.is_all() && !has_devices {
+        // Only the full list may have roles with nothing to run.
+        let settings = Layers::read(file)?.settings()?;
+        let idle = [(Role::Api, !settings.has_services()), (Role::Volume, settings.volume.is_none())];
+        roles.0.retain(|role| !idle.contains(&(*role, true)));
+    }
     let changed = if has_devices { roles.0.insert(Role::Storage) } else { roles.0.remove(&Role::Storage) };
     if changed && !roles.0.is_empty() {
         let names: toml_edit::Array = roles.0.iter().map(|role| role.name()).collect();

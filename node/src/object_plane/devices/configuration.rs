@@ -66,6 +66,6 @@ fn edit(folder: &Path, change: impl FnOnce(&mut toml_edit::ArrayOfTables)) -> Re
     change(&mut tables);
     let has_devices = !tables.is_empty();
     *devices = toml_edit::Item::ArrayOfTables(tables);
-    crate::config::roles::follow_devices(&mut document, has_devices)?;
+    crate::config::roles::follow_devices(&mut document, &path, has_devices)?;
     data::write_secret(&path, document.to_string().as_bytes())
 }
