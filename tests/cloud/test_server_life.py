@@ -44,6 +44,17 @@ def test_ssh_accepts_another_host_key_only_after_the_disk_was_replaced(cloud, pl
     cloud.kodiak("server", "delete", place, "--snapshots", "--yes")
 
 
+def test_a_profile_launches_a_server_and_logs_in_to_it(cloud, new_laptop):
+    laptop = new_laptop()
+    laptop.cli("login", json.loads(cloud.kodiak("admin", "token", "laptop", "--json"))["token"])
+    options = ["-i", cloud.key, f"-oUserKnownHostsFile={laptop.home}/known", "-oBatchMode=yes"]
+
+    laptop.cli("launch", "--flavor", cloud.flavor, "--key", cloud.key.with_suffix(".pub"), cloud.image, "remote")
+
+    assert laptop.cli("ssh", *options, "remote", "echo inside").stdout == "inside\n"
+    laptop.cli("server", "delete", "remote", "--yes")
+
+
 def test_no_login_is_promised_on_the_public_network(machine, new_node, root):
     node = new_node().up("--devices", 1).configure("compute.hypervisor", driver="test").restart()
     token = node.admin_token()

@@ -2,6 +2,7 @@
 
 import json
 import tomllib
+import uuid
 
 import pytest
 import requests
@@ -11,16 +12,18 @@ from framework import Cluster, Sandbox, wait_until
 from playwright.sync_api import expect
 
 RESELLER = Key("ops:reseller", "secret-of-the-reseller")
+#: An empty body would be sent without a content type.
+NO_FIELDS = {"": ""}
 #: Each form that runs a command, and its fields.
 FORMS = {
     "add_disk?node=n2": {"name": "new", "path": "/nonexistent"},
     "replace_disk?node=n2&device=d1": {"name": "d1"},
     "remove_disk?node=n2&device=d1": {"name": "d1"},
-    "drain_node?node=n2": {},
+    "drain_node?node=n2": NO_FIELDS,
     "set_settings": {"toml": "log.level = 'debug'"},
     "edit_setting?id=log.level": {"value": "debug"},
     "unset_setting?id=log.level": {"keys": "log.level"},
-    "undo_revision?id=1": {},
+    "undo_revision?id=1": NO_FIELDS,
 }
 
 
@@ -105,7 +108,7 @@ def test_only_the_root_key_changes_anything(cluster):
 
 def test_another_nodes_disks_are_changed_and_the_node_is_drained(cluster):
     def submit(form, **data):
-        client.ok("POST", f"/forms/operations/{form}", data=data)
+        client.ok("POST", f"/forms/operations/{form}", data=data or NO_FIELDS)
         cluster.wait_until_settled()
 
     first, second, _ = cluster
@@ -115,8 +118,9 @@ def test_another_nodes_disks_are_changed_and_the_node_is_drained(cluster):
 
     submit("add_disk?node=n2", name="new", path=second.folder / "new")
     assert devices(second) == ["d1", "new"]
-    refused = client("POST", "/forms/operations/add_disk?node=n2", data={"name": "other", "path": "relative"})
-    assert refused.status_code == 400 and "absolute path" in refused.text
+    for path, message in ("relative", "absolute path"), (f"/{uuid.uuid4()}/disk", "system disk"):
+        refused = client("POST", "/forms/operations/add_disk?node=n2", data={"name": "other", "path": path})
+        assert not refused.ok and message in refused.text
     submit("remove_disk?node=n2&device=d1", name="d1")
     assert devices(second) == ["new"]
     submit("drain_node?node=n2")

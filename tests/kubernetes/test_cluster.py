@@ -81,13 +81,16 @@ def test_a_pod_with_only_a_profile_administers_the_cluster(cluster):
     laptop("login", "--address", f"{cluster.host}:9000", token)
     laptop("config", "set", "proxy.token_life", "2h")
     cluster.delete(0)
+    cluster.wait_until_ready()
 
-    assert "any 1 node" in wait("the status is complete", lambda: laptop("status").stdout, retry_on=AssertionError)
+    assert "Node kodiak-1: restart it to apply" in laptop("status", check=False).stdout
     rows = json.loads(laptop("config", "get", "--json").stdout)["settings"]
     assert [(row["nodes"], row["needs_restart"]) for row in rows] == [
         (["kodiak-0"], False),
         (["kodiak-1", "kodiak-2"], True),
     ]
+    laptop("config", "undo")
+    cluster.delete(0)
     cluster.wait_until_ready()
 
 

@@ -109,7 +109,7 @@ def test_one_command_changes_every_node_and_a_node_that_was_down_catches_up(new_
 
 def test_a_wrong_change_is_refused_and_stores_nothing(new_node, root):
     node = new_node().up(*STORE_ONLY, KODIAK__AUDIT__RETENTION="30d")
-    drop_in(node, "proxy.token_life = 60")
+    drop_in(node, "proxy.token_life = 60\nname = 'n1.example.test'")
     node.configure("proxy.s3", region="south", check_region=True)
     (root / "not.pem").write_text("not a\ncertificate\n")
     remote = ["proxy.remote.a.endpoint", "https://127.0.0.1", "proxy.remote.a.access_key", "a"]
@@ -130,6 +130,12 @@ def test_a_wrong_change_is_refused_and_stores_nothing(new_node, root):
         (["proxy.token_life", "1h"], "site.toml, line 1"),
         (["audit.retention", "1d"], "variable KODIAK__AUDIT__RETENTION"),
         ([REGION, "north"], "kodiak.toml, line"),
+        (["storage.repair.rate", "0"], "must be positive"),
+        (["proxy.s3.domains", "https://s3.example.com"], "without a scheme"),
+        (["proxy.s3.domains", "0.1"], "use a domain such as"),
+        (["proxy.website.domains", "example.test"], "this node's name n1.example.test"),
+        ([f"{HOOK}.url", "http://127.0.0.1:1", f"{HOOK}.token", f"{TOKEN}\r"], "control character"),
+        (["--toml", "log.level = 'info'\n[proxy.webhook.empty]"], "has no settings"),
         (["compute.cpu_allocation_ratio", "2"], "no running node has the compute service"),
     ]:
         message = refusal(node, "config", "set", *arguments, KODIAK__AUDIT__RETENTION="30d")
@@ -251,7 +257,28 @@ def test_concurrent_changes_all_arrive_also_at_a_node_that_was_cut_off(new_clust
 
     expected = dict.fromkeys(keys, "blog")
     wait_until("the nodes agree", lambda: all(shared(node) == expected for node in cluster))
-    assert len({node.cli("config", "history").stdout for node in cluster}) == 1
+    wait_until("the histories agree", lambda: len({node.cli("config", "history").stdout for node in cluster}) == 1)
+    assert [it["revision"] for it in change(n3, "history")["revisions"]] == list(range(1, 13))
+
+
+@long
+@pytest.mark.parametrize("has_peers", [True, False])
+def test_a_removal_on_a_stopped_node_wins_over_the_changes_that_it_has_missed(new_cluster, has_peers):
+    n1, n2, n3 = cluster = new_cluster()
+    change(n1, "set", REGION, "first")
+    n3.stop()
+    change(n1, "set", REGION, "second")
+    change(n2, "set", REGION, "third")
+    if not has_peers:
+        n1.stop()
+        n2.stop()
+
+    assert change(n3, "unset", REGION)["revision"] == (4 if has_peers else 2)
+
+    for node in reversed(cluster.nodes):
+        node.restart()
+    wait_until("the key is unset everywhere", lambda: not any(shared(node) for node in cluster))
+    assert change(n1, "history")["revision"] == 4
 
 
 @long
@@ -281,12 +308,15 @@ def test_a_setting_of_a_service_applies_only_where_that_service_runs(new_node):
 
     assert (done["needs_restart"], done["applied"]) == (["n1"], ["n2"])
     assert "identity.listen" not in effective(second.restart()) and shared(first) == {"identity.token_life": "10m"}
+    assert "one minute to one year" in refusal(second, "config", "set", "identity.token_life", 0)
+    assert "1 to 64 letters" in refusal(second, "config", "set", REGION, "a b")
     assert "[identity]" in refusal(second, "config", "set", "identity.password_policy.pattern", "(")
 
 
 @long
-def test_an_old_kit_and_the_disks_have_the_newest_settings(new_node, root, receiver):
-    node, new = new_node().up(*STORE_ONLY), new_node("new")
+@pytest.mark.parametrize("services", ["none", "identity"])
+def test_an_old_kit_and_the_disks_have_the_newest_settings(new_node, root, receiver, services):
+    node, new = new_node().up("--services", services, "--devices", 1), new_node("new")
     node.s3().create_bucket(Bucket="data")
     change(node, "set", *receiver.settings)
     node.cli("recovery", "create", root / "kit", **SECRET)
@@ -295,7 +325,7 @@ def test_an_old_kit_and_the_disks_have_the_newest_settings(new_node, root, recei
 
     new.cli("recovery", "restore", root / "kit", *take_disks(node, root / "disks"), **SECRET)
 
-    assert f"{HOOK}.token" in shared(new)
+    assert shared(new).keys() >= {f"{HOOK}.token", REGION}
     assert region(new.up()) == "north" and knows_hook(new)
 
 

@@ -1,5 +1,6 @@
 //! `kodiak device`: the devices of a node.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,7 +27,7 @@ use crate::object_plane::devices::{self, configuration};
 use crate::object_plane::last_copy::{Departure, FORCE};
 use crate::object_plane::{ring_files, standalone};
 use crate::operator::Operator;
-use crate::output::redirect::pause;
+use crate::output::redirect::{self, pause};
 use crate::output::{complain, say};
 use crate::placement;
 use crate::progress::Progress;
@@ -137,6 +138,7 @@ impl Command for Replace {
     }
 
     fn run(self, context: &Context) -> Result<Outcome> {
+        self.path.iter().try_for_each(|path| refuse_mistyped_path(context.folder(), path))?;
         let loss = predict_loss(context.folder(), &self.name, self.force)?;
         UnlistedLoss::record_with(loss, || replace(context.folder(), self)).map(Outcome::from)
     }
@@ -245,6 +247,20 @@ fn warn_if_taken(new: &Slot, status: &local::Status) {
     disks::warn_if_taken(new, &staying);
 }
 
+/// A caller on another computer cannot see that a typo would create the directory on the node's system disk.
+fn refuse_mistyped_path(folder: &Path, path: &Path) -> Result<()> {
+    if !redirect::is_remote() || path.exists() || path.starts_with(std::path::absolute(folder)?) {
+        return Ok(());
+    }
+    let file_system = |path: &Path| path.metadata().ok().map(|it| it.dev());
+    ensure!(
+        path.ancestors().find_map(file_system) != file_system(Path::new("/")),
+        "{} does not exist on the node, and would be on its system disk. Correct the path, or mount the disk there",
+        path.display()
+    );
+    Ok(())
+}
+
 fn add(folder: &Path, arguments: Add) -> Result<()> {
     disks::refuse_pattern(&arguments.path)?;
     let device = DeviceSettings { name: arguments.name, path: std::path::absolute(arguments.path)? };
@@ -260,6 +276,7 @@ fn add(folder: &Path, arguments: Add) -> Result<()> {
         "node",
         &device.name,
     ))?;
+    refuse_mistyped_path(folder, &device.path)?;
     choose_class(&settings, &slot, arguments.class.as_deref())?;
     if !device.path.exists() && !device.path.starts_with(std::path::absolute(folder)?) {
         complain(format_args!(

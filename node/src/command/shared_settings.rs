@@ -8,12 +8,13 @@ use super::{Command, Context, Effect, Needs, Outcome};
 use crate::audit;
 use crate::config::data;
 use crate::config::layers::entries::dotted;
+use crate::config::layers::shared::file::SharedFile;
 use crate::config::layers::shared::history::{Change, Edit, History};
 use crate::config::layers::shared::keys;
 use crate::config::settings::Settings;
 use crate::output::{complain, say};
 use crate::shared_settings::change::{Intent, Made, change_stopped};
-use crate::shared_settings::{Effective, Response, start};
+use crate::shared_settings::{Effective, Response};
 use crate::text::{date, printable, table};
 
 const SET: &str = "Examples:
@@ -137,7 +138,7 @@ fn change(context: &Context, intent: Intent) -> Result<Outcome> {
             audit::report(&runner.settings, "ChangeSettings", &names(&made.edit), anyhow::Ok(()))?;
         }
         let undone = made.undone.map(|revision| format!(" undoes revision {revision}")).unwrap_or_default();
-        say!("Revision {}{undone}:", made.history.revision());
+        say!("Revision {}{undone}:", made.revision);
         describe(&made.edit).iter().for_each(|line| say!("  {line}"));
     }
     report(&made)
@@ -180,7 +181,7 @@ fn report(made: &Made) -> Result<Outcome> {
     }
 
     let value = json!({
-        "revision": made.history.revision(), "changes": describe(&made.edit), "is_confirmed": made.is_confirmed,
+        "revision": made.revision, "changes": describe(&made.edit), "is_confirmed": made.is_confirmed,
         "applied": applied, "needs_restart": restart, "unreached": unreached, "failed": failed,
     });
     Outcome::with_code(u8::from(!failed.is_empty()), value)
@@ -189,7 +190,7 @@ fn report(made: &Made) -> Result<Outcome> {
 fn history(context: &Context) -> Result<History> {
     match &context.runner {
         Some(runner) => Ok(runner.shared_settings()?.history()),
-        None => start::newest_local_copy(&Settings::load_own(&context.config)?),
+        None => SharedFile::read_newest(&Settings::load_own(&context.config)?),
     }
 }
 
@@ -213,7 +214,8 @@ impl Command for ShowHistory {
         }
 
         let mut revisions = Vec::new();
-        for Change { revision, time, user, undoes, edit, .. } in history.recent() {
+        for change @ Change { revision, time, user, edit, .. } in history.recent() {
+            let undoes = history.undone_by(change);
             let undone = undoes.map(|revision| format!(", undoes revision {revision}")).unwrap_or_default();
             say!("Revision {revision}, {}, by {}{undone}:", date(*time), printable(user));
             let changes = describe(edit);
@@ -296,9 +298,9 @@ impl Setting {
 }
 
 /// The settings of the nodes that respond, by name, and the names of the others.
-fn effective(context: &Context) -> Result<(ByNode, Vec<String>)> {
+fn effective(context: &Context, history: &History) -> Result<(ByNode, Vec<String>)> {
     let Some(runner) = &context.runner else {
-        let settings = context.settings()?;
+        let settings = Settings::load_own(&context.config)?.with_shared(history.clone())?;
         let own = Effective { rows: settings.layers.rows()?, restart: Vec::new() };
         return Ok((vec![(settings.cluster.node, own)], Vec::new()));
     };
@@ -327,7 +329,8 @@ impl Command for Get {
     }
 
     fn run(self, context: &Context) -> Result<Outcome> {
-        let (history, (nodes, unknown)) = (history(context)?, effective(context)?);
+        let history = history(context)?;
+        let (nodes, unknown) = effective(context, &history)?;
         unknown
             .iter()
             .for_each(|node| complain(format_args!("Warning: the settings of {node} are unknown.")));

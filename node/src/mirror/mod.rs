@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::config::layers::shared::file::{self as shared_file, SharedFile};
+use crate::config::layers::shared::history::History;
 use crate::config::settings::Settings;
 use crate::placement;
 
@@ -103,6 +104,8 @@ pub struct Mirror {
     node: Arc<Node>,
     clock: Arc<Clock>,
     saving: Mutex<()>,
+    /// It includes the devices' copies, so that an older file never replaces them.
+    shared_settings: Mutex<History>,
 }
 
 impl Mirror {
@@ -113,6 +116,7 @@ impl Mirror {
             node,
             clock,
             saving: Mutex::default(),
+            shared_settings: Mutex::new(SharedFile::of(settings).read_devices(settings)),
         })
     }
 
@@ -133,8 +137,11 @@ impl Mirror {
     /// A start restores a damaged, missing or older file from these copies.
     fn copy_shared_settings(&self) {
         let file = SharedFile::of(&self.settings.lock());
-        let history = file.read().ok().filter(|history| !history.is_empty());
-        if let Some(content) = history.and_then(|history| file.encrypt(&history).ok()) {
+        let mut history = self.shared_settings.lock();
+        history.merge(file.read().unwrap_or_default());
+        if !history.is_empty()
+            && let Ok(content) = file.encrypt(&history)
+        {
             self.node.copy_to_devices(shared_file::FILE, &content);
         }
     }

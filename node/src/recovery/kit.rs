@@ -120,7 +120,7 @@ impl Kit {
             files.insert(RECOVERED.into(), overrides.to_string().into_bytes());
         }
         let shared = SharedFile::of(settings);
-        let history = shared.read()?;
+        let history = SharedFile::read_newest(settings)?;
         if !history.is_empty() {
             let home = if settings.cluster.folder.is_some() { HOME } else { "" };
             files.insert(Path::new(home).join(shared_file::FILE), shared.encrypt(&history)?);

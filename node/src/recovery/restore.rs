@@ -9,6 +9,7 @@ use toml_edit::{Array, ArrayOfTables, DocumentMut, Table, value};
 
 use super::kit::{HOME, Kit};
 use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
+use crate::config::layers::shared::file::SharedFile;
 use crate::config::layers::{FOLDERS, RECOVERED};
 use crate::config::settings::Settings;
 use crate::mirror::{NodeState, disk_list};
@@ -56,6 +57,7 @@ pub fn rebuild(folder: &Path, kit: &Kit, paths: &[PathBuf]) -> Result<Vec<String
     if let Some(list) = &state.disks {
         data::write_secret(&disk_list(&settings)?, list)?;
     }
+    SharedFile::of(&settings).write(&SharedFile::read_newest(&settings)?)?;
     let mut listed = standalone::disks(&settings)?;
     let (given, missing): (Vec<_>, Vec<_>) =
         data::slots(&settings).into_iter().partition(|slot| disks.contains_key(&slot.device));

@@ -24,7 +24,7 @@ pub enum Intent {
 
 /// A stored revision.
 pub struct Made {
-    pub history: History,
+    pub revision: u64,
     pub edit: Edit,
     pub undone: Option<u64>,
     /// Empty if the node is stopped.
@@ -50,15 +50,10 @@ impl Intent {
             false => {
                 let own_user = || format!("uid:{}", rustix::process::geteuid().as_raw());
                 let user = redirect::caller().map_or_else(own_user, |caller| caller.user);
-                before.with(
-                    edit.clone(),
-                    undone,
-                    user,
-                    SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs(),
-                )?
+                before.with(edit.clone(), undone, user, SystemTime::now().duration_since(UNIX_EPOCH)?)?
             }
         };
-        let made = Made { history: after.clone(), edit, undone, nodes: Vec::new(), is_confirmed: true };
+        let made = Made { revision: after.revision(), edit, undone, nodes: Vec::new(), is_confirmed: true };
         Ok((Proposal { before, after, keys }, made))
     }
 }
@@ -70,6 +65,9 @@ fn accept(proposal: &Proposal, reviews: Vec<(String, Response<Review>)>) -> Resu
         match review {
             Response::Given(Review::Accepted(unused_there)) => {
                 unused.retain(|key| unused_there.contains(key))
+            }
+            Response::Given(Review::Refused(problem)) if is_removal => {
+                bail!("node {node}: {problem}. Take back the settings that need these first")
             }
             Response::Given(Review::Refused(problem)) => bail!("node {node}: {problem}"),
             Response::Given(Review::Unable(problem)) | Response::Failed(problem) => {
@@ -105,7 +103,8 @@ impl SharedSettings {
             self.save_first(proposal.after.clone()).await.context(NOT_CHANGED)?;
         }
 
-        made.nodes = self.ask_all(Question::Merge(proposal.after)).await;
+        made.nodes = self.ask_all(Question::Merge(proposal.after.clone())).await;
+        made.revision = self.history().revision_of_last(&proposal.after);
         let has_saved =
             |response: &Response<Applied>| matches!(response, Response::Given(it) if it.save_error.is_none());
         let saved =
@@ -133,7 +132,7 @@ pub fn change_stopped(own: &Settings, intent: Intent) -> Result<Made> {
     );
 
     let file = SharedFile::of(own);
-    let (proposal, made) = intent.propose(super::start::newest_local_copy(own)?)?;
+    let (proposal, made) = intent.propose(super::start::with_peers(own, SharedFile::read_newest(own)?)?)?;
     let review = Response::Given(proposal.review(own.layers.file()));
     accept(&proposal, vec![(own.cluster.node.clone(), review)]).context(NOT_CHANGED)?;
     file.write(&proposal.after)?;

@@ -4,6 +4,7 @@ pub(crate) mod change;
 mod members;
 mod review;
 pub(crate) mod start;
+mod values;
 
 use std::convert::Infallible;
 use std::sync::Arc;

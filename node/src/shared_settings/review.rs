@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 
+use crate::config::layers::entries::Origin;
 use crate::config::layers::shared::file::SharedFile;
 use crate::config::layers::shared::history::History;
 use crate::config::layers::shared::keys;
@@ -48,16 +49,22 @@ impl Proposal {
         let before = own.with_shared(self.before.clone())?;
         let after = own.with_shared(self.after.clone())?;
         let shared = after.layers.shared();
-        if let Some((key, source)) = shared.overridden.iter().find(|(key, _)| self.keys.contains(key)) {
-            bail!(
-                "{key} would have no effect, because the node sets it itself ({source}). Change or remove it there"
-            );
-        }
+        let hidden = shared.overridden.iter().filter(|(key, _)| self.keys.contains(key));
+        let hidden = Vec::from_iter(hidden.map(|(key, source)| format!("{key} ({source})")));
+        ensure!(
+            hidden.is_empty(),
+            "the node's own value would win for {}. Change or remove it there. `kodiak config get KEY` shows the \
+             other nodes' sources",
+            hidden.join(", ")
+        );
         for (section, problem) in &shared.invalid {
             let is_edited = self.keys.iter().any(|key| key.starts_with(&format!("{section}.")));
             let is_old = before.layers.shared().invalid.contains_key(section);
-            ensure!(is_old && !is_edited, "{problem}");
+            // The revision that the problem names is never stored.
+            let unstored = format!("{}: ", Origin::Shared(self.after.revision()));
+            ensure!(is_old && !is_edited, "{}", problem.trim_start_matches(&unstored));
         }
+        self.keys.iter().try_for_each(|key| super::values::check(key, &after, own))?;
         ensure!(
             !after.proxy.s3.check_region
                 || after.proxy.s3.region == before.proxy.s3.region

@@ -1,8 +1,5 @@
 //! Brings a node's copy up to date before it uses its settings, so that one restart applies every change.
 
-use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
-
 use anyhow::{Result, bail};
 use kodiak_cluster::{Home, TlsPeers};
 
@@ -12,19 +9,13 @@ use crate::config::layers::shared::history::History;
 use crate::config::settings::Settings;
 use crate::{operator, placement};
 
-/// How long a hung disk can delay the start here.
-const DISK_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Returns `settings` with the newest shared settings of the node's file, its devices and the other members. Blocks.
 pub fn catch_up(settings: Settings) -> Result<Settings> {
     let file = SharedFile::of(&settings);
     let shared = settings.layers.shared();
     let mut history = shared.history.clone();
-    from_devices(&settings, &file).for_each(|copy| history.merge(copy));
-    // The start reports a wrong key or a damaged cluster folder itself.
-    if let Ok(Some(members)) = members(&settings) {
-        (history, _) = operator::runtime()?.block_on(members.fetch(history));
-    }
+    history.merge(file.read_devices(&settings));
+    let history = with_peers(&settings, history)?;
 
     if let Some(damage) = &shared.damage {
         if history.is_empty() {
@@ -51,25 +42,11 @@ pub fn catch_up(settings: Settings) -> Result<Settings> {
     Ok(newer)
 }
 
-/// The copy of a stopped node, with what its devices add to it. Blocks.
-pub fn newest_local_copy(settings: &Settings) -> Result<History> {
-    let file = SharedFile::of(settings);
-    let read = file.read();
-    let mut history = read.as_ref().ok().cloned().unwrap_or_default();
-    from_devices(settings, &file).for_each(|copy| history.merge(copy));
-    if history.is_empty() { read } else { Ok(history) }
-}
-
-fn from_devices(settings: &Settings, file: &SharedFile) -> impl Iterator<Item = History> + use<> {
-    let (sender, copies) = channel();
-    for device in &settings.storage.devices {
-        let (sender, file, path) = (sender.clone(), file.clone(), device.path.join(FILE));
-        std::thread::spawn(move || {
-            file.read_copy(&path).ok().flatten().map(|copy| sender.send(copy).is_ok())
-        });
-    }
-    let begun = Instant::now();
-    std::iter::from_fn(move || copies.recv_timeout(DISK_TIMEOUT.saturating_sub(begun.elapsed())).ok())
+/// Adds the changes that the other members have, if they respond. Blocks.
+pub(super) fn with_peers(settings: &Settings, history: History) -> Result<History> {
+    // A start reports a wrong key or a damaged cluster folder itself.
+    let Ok(Some(members)) = members(settings) else { return Ok(history) };
+    Ok(operator::runtime()?.block_on(members.fetch(history)).0)
 }
 
 fn members(settings: &Settings) -> Result<Option<Members>> {

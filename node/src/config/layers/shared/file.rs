@@ -9,6 +9,8 @@
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use chacha20poly1305::XChaCha20Poly1305;
@@ -23,6 +25,7 @@ pub const FILE: &str = "shared-settings";
 /// The directory beside [`FILE`] for the CA files and key sets among the settings.
 const NAMED_FILES: &str = "shared-files";
 const MAGIC: &[u8] = b"kodiak shared settings 1\n";
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// `placement_key` is the content of that file.
 fn cipher(placement_key: &[u8]) -> XChaCha20Poly1305 {
@@ -76,6 +79,35 @@ impl SharedFile {
             Some(history) => Ok(history),
             None => Ok(self.read_copy(&self.placement_key.with_file_name(FILE))?.unwrap_or_default()),
         }
+    }
+
+    /// The merged copies on the node's devices. A disk that hangs is left out.
+    pub fn read_devices(&self, settings: &Settings) -> History {
+        let (sender, copies) = channel();
+        for device in &settings.storage.devices {
+            let (sender, file, path) = (sender.clone(), self.clone(), device.path.join(FILE));
+            std::thread::spawn(move || {
+                file.read_copy(&path).ok().flatten().map(|copy| sender.send(copy).is_ok())
+            });
+        }
+        drop(sender);
+
+        let (mut history, begun) = (History::default(), Instant::now());
+        while let Ok(copy) = copies.recv_timeout(DISK_TIMEOUT.saturating_sub(begun.elapsed())) {
+            history.merge(copy);
+        }
+        history
+    }
+
+    /// The file, with what the devices add to it. A damaged file is an error only if no device has a copy.
+    pub fn read_newest(settings: &Settings) -> Result<History> {
+        let file = SharedFile::of(settings);
+        let (read, mut history) = (file.read(), file.read_devices(settings));
+        if history.is_empty() {
+            return read;
+        }
+        history.merge(read.unwrap_or_default());
+        Ok(history)
     }
 
     pub fn read_copy(&self, file: &Path) -> Result<Option<History>> {

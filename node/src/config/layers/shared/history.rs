@@ -1,6 +1,8 @@
 //! Every change of the shared settings. Copies merge in any order, and a merge loses no change.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -16,13 +18,16 @@ pub type Edit = BTreeMap<String, Option<String>>;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    /// Orders the changes without a clock. Concurrent changes on different nodes get the same one.
+    /// It rises if a merge puts another change before this one.
     pub revision: u64,
-    /// Unix seconds.
-    pub time: u64,
+    /// Orders the changes, in Unix microseconds. It is later than every change that its node knew, whatever the clock says.
+    stamp: u64,
     id: u64,
+    /// Unix seconds, by that node's clock.
+    pub time: u64,
     pub user: String,
-    pub undoes: Option<u64>,
+    /// The ID of a change.
+    undoes: Option<u64>,
     pub edit: Edit,
 }
 
@@ -31,7 +36,7 @@ pub struct Change {
 pub struct History {
     /// The oldest is first.
     changes: Vec<Change>,
-    /// The last archived revision.
+    /// The stamp of the last archived change.
     archived: u64,
 }
 
@@ -53,14 +58,14 @@ impl History {
     pub fn digest(&self) -> String {
         let mut digest = blake3::Hasher::new();
         for change in &self.changes {
-            digest.update(&change.id.to_le_bytes());
+            digest.update(&change.id.to_le_bytes()).update(&change.revision.to_le_bytes());
         }
         digest.finalize().to_hex().to_string()
     }
 
     /// The changes that are not archived, the oldest first.
     pub fn recent(&self) -> impl DoubleEndedIterator<Item = &Change> {
-        self.changes.iter().filter(|change| change.revision > self.archived)
+        self.changes.iter().filter(|change| change.stamp > self.archived)
     }
 
     /// The present values, each with the revision that has set it.
@@ -88,11 +93,19 @@ impl History {
         edit
     }
 
-    /// This history with one more revision.
-    pub fn with(&self, edit: Edit, undoes: Option<u64>, user: String, time: u64) -> Result<History> {
+    /// This history with one more revision. `undone` is a revision, and `now` the time since 1970.
+    pub fn with(&self, edit: Edit, undone: Option<u64>, user: String, now: Duration) -> Result<History> {
+        let after_last = self.changes.last().map_or(0, |change| change.stamp).max(self.archived) + 1;
         let mut next = self.clone();
-        let revision = self.revision() + 1;
-        next.changes.push(Change { revision, time, id: rand::random(), user, undoes, edit });
+        next.changes.push(Change {
+            revision: self.revision() + 1,
+            stamp: after_last.max(now.as_micros() as u64),
+            id: rand::random(),
+            time: now.as_secs(),
+            user,
+            undoes: self.recent().find(|change| Some(change.revision) == undone).map(|change| change.id),
+            edit,
+        });
         ensure!(
             next.size() <= MAX_BYTES.max(self.size()),
             "the shared settings would exceed {} KiB. Unset some first",
@@ -104,7 +117,7 @@ impl History {
             bytes += size(&change.edit);
             *newer >= KEPT_CHANGES || bytes > KEPT_BYTES
         });
-        next.archived = next.archived.max(oldest_excess.map_or(0, |(_, change)| change.revision));
+        next.archived = next.archived.max(oldest_excess.map_or(0, |(_, change)| change.stamp));
         next.prune();
         Ok(next)
     }
@@ -116,18 +129,35 @@ impl History {
     pub fn merge(&mut self, other: History) {
         self.archived = self.archived.max(other.archived);
         self.changes.extend(other.changes);
-        self.changes.sort_by_key(|change| (change.revision, change.time, change.id));
+        self.changes.sort_by_key(|change| (change.stamp, change.id, Reverse(change.revision)));
         self.changes.dedup_by_key(|change| change.id);
+
+        let mut previous = 0;
+        for change in &mut self.changes {
+            change.revision = change.revision.max(previous + 1);
+            previous = change.revision;
+        }
         self.prune();
     }
 
     /// An archived `unset` stays, because an old copy would otherwise bring the value back.
     fn prune(&mut self) {
         let mut replaced = BTreeSet::new();
-        for change in self.changes.iter_mut().rev().filter(|change| change.revision <= self.archived) {
+        for change in self.changes.iter_mut().rev().filter(|change| change.stamp <= self.archived) {
             change.edit.retain(|key, _| replaced.insert(key.clone()));
         }
         self.changes.retain(|change| !change.edit.is_empty());
+    }
+
+    /// The revision that `change` undoes.
+    pub fn undone_by(&self, change: &Change) -> Option<u64> {
+        self.changes.iter().find(|other| Some(other.id) == change.undoes).map(|other| other.revision)
+    }
+
+    /// The revision that the last change of `proposed` has here.
+    pub fn revision_of_last(&self, proposed: &History) -> u64 {
+        let id = proposed.changes.last().map(|change| change.id);
+        self.changes.iter().find(|change| Some(change.id) == id).map_or(proposed.revision(), |it| it.revision)
     }
 
     /// The newest revision that is neither undone nor an undo.
@@ -135,8 +165,8 @@ impl History {
         let mut undone = BTreeSet::new();
         for change in self.recent().rev() {
             match change.undoes {
-                _ if undone.contains(&change.revision) => {}
-                Some(revision) => _ = undone.insert(revision),
+                _ if undone.contains(&change.id) => {}
+                Some(id) => _ = undone.insert(id),
                 None => return Ok(change.revision),
             }
         }
@@ -145,14 +175,11 @@ impl History {
 
     /// The edit that gives the keys of a revision their earlier values.
     pub fn undo(&self, revision: u64) -> Result<Edit> {
-        let changes = self.recent().filter(|change| change.revision == revision);
-        let made: Edit = changes.flat_map(|change| change.edit.clone()).collect();
-        let earlier = revision.checked_sub(1).filter(|_| !made.is_empty());
-        let earlier = earlier.with_context(|| {
+        let change = self.recent().find(|change| change.revision == revision).with_context(|| {
             format!("revision {revision} does not exist, or is too old to undo. See `kodiak config history`")
         })?;
 
-        let before = self.values_at(earlier);
+        let (made, before) = (change.edit.clone(), self.values_at(revision - 1));
         let restore = |key: &String| before.get(key.as_str()).map(|(value, _)| (*value).to_owned());
         let edit = self.without_repetitions(made.keys().map(|key| (key.clone(), restore(key))).collect());
         if let Some(key) = self.without_repetitions(made).keys().find(|key| edit.contains_key(*key)) {
@@ -170,12 +197,12 @@ mod tests {
 
     fn set(history: &History, key: &str, value: Option<&str>) -> History {
         let edit = Edit::from([(key.to_owned(), value.map(str::to_owned))]);
-        history.with(edit, None, "test".into(), 0).unwrap()
+        history.with(edit, None, "test".into(), Duration::ZERO).unwrap()
     }
 
     fn undo_last(history: &History) -> History {
         let revision = history.last_undoable().unwrap();
-        history.with(history.undo(revision).unwrap(), Some(revision), "test".into(), 0).unwrap()
+        history.with(history.undo(revision).unwrap(), Some(revision), "test".into(), Duration::ZERO).unwrap()
     }
 
     fn value<'h>(history: &'h History, key: &str) -> Option<&'h str> {
@@ -197,6 +224,22 @@ mod tests {
         assert!(first == merged(&[&z, &base, &y, &x, &y]));
         assert_eq!((first.recent().count(), value(&first, "b")), (4, Some("4")));
         assert_ne!(first.digest(), x.digest());
+        assert!(first.recent().map(|change| change.revision).eq(1..=4));
+        assert!(first == merged(&[&merged(&[&z, &y]), &merged(&[&x, &z])]));
+    }
+
+    #[test]
+    fn a_later_change_wins_although_its_node_had_missed_others() {
+        let at = |history: &History, value: Option<&str>, seconds| {
+            let edit = Edit::from([("a".to_owned(), value.map(str::to_owned))]);
+            history.with(edit, None, "test".into(), Duration::from_secs(seconds)).unwrap()
+        };
+        let stale = at(&History::default(), Some("1"), 10);
+        let current = at(&at(&stale, Some("2"), 20), Some("3"), 5);
+        assert_eq!(value(&current, "a"), Some("3"));
+
+        let rescued = merged(&[&current, &at(&stale, None, 30)]);
+        assert_eq!((value(&rescued, "a"), rescued.revision()), (None, 4));
     }
 
     #[test]
@@ -235,7 +278,11 @@ mod tests {
         }
 
         assert!(serde_json::to_vec(&history).unwrap().len() < 2 * KEPT_BYTES);
-        assert!(history.with(Edit::from([("b".into(), Some("1".into()))]), None, String::new(), 0).is_err());
+        assert!(
+            history
+                .with(Edit::from([("b".into(), Some("1".into()))]), None, String::new(), Duration::ZERO)
+                .is_err()
+        );
         assert_eq!(value(&set(&history, "a", None), "a"), None);
     }
 }

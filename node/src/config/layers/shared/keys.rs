@@ -104,15 +104,38 @@ pub fn entries(document: Option<&str>, pairs: &[String]) -> Result<Vec<(Key, Val
     for pair in pairs.chunks(2) {
         let [key, text] = pair else { bail!("each key needs a value: kodiak config set KEY VALUE") };
         let key = parse(key)?;
-        let value = match holds_file(&key) {
-            true => text.as_str().into(),
-            false => value_of(text, &expected_type(&key, &Entries::default()))?,
-        };
+        let value = typed(&key, text)?;
         entries.set(key, value, &Origin::Default);
     }
-    // Only an empty section is a table here.
-    let values = entries.0.into_iter().filter(|entry| !entry.value.is_table());
+    // Only an empty section is a table here. A named one, such as a remote, is incomplete.
+    let is_heading = |entry: &Entry| {
+        let prefix = format!("{}.", dotted(&entry.key));
+        entry.value.is_table() && SHARED.iter().any(|pattern| pattern.starts_with(&prefix))
+    };
+    let values = entries.0.into_iter().filter(|entry| !is_heading(entry));
     Ok(values.map(|entry| (entry.key, entry.value)).collect())
+}
+
+fn typed(key: &[String], text: &str) -> Result<Value> {
+    let expected = expected_type(key, &Entries::default());
+    if holds_file(key) {
+        return Ok(text.into());
+    }
+    if expected != "a sequence" || text.starts_with('[') {
+        return value_of(text, &expected);
+    }
+
+    let has_numbers = key.last().is_some_and(|name| name == "ports");
+    let item = |item: &str| item.parse::<i64>().ok().filter(|_| has_numbers).map_or(item.into(), Value::from);
+    Ok(Value::Array(text.split([',', '\n']).map(str::trim).filter(|it| !it.is_empty()).map(item).collect()))
+}
+
+fn has_control_characters(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.contains(char::is_control),
+        Value::Array(items) => items.iter().any(has_control_characters),
+        _ => false,
+    }
 }
 
 pub fn setting(entries: Vec<(Key, Value)>) -> Result<Edit> {
@@ -120,7 +143,16 @@ pub fn setting(entries: Vec<(Key, Value)>) -> Result<Edit> {
     let mut edit = Edit::new();
     for (key, value) in entries {
         let name = dotted(&key);
+        ensure!(!value.is_table(), "the section {name} has no settings");
         ensure!(is_shareable(&key), "{}", refusal(&name));
+        ensure!(
+            holds_file(&key) || !has_control_characters(&value),
+            "the value of {name} has a line break or another control character"
+        );
+        ensure!(
+            !name.starts_with("image.quotas.") || value.as_integer().is_none_or(|limit| limit >= -1),
+            "{name} is negative: use -1 for no limit"
+        );
         ensure!(
             !holds_file(&key) || value.as_str().is_some_and(|text| text.contains(['\n', '{'])),
             "{name} takes the content of the file, not its path. `kodiak config set` reads the file for you"
@@ -132,6 +164,11 @@ pub fn setting(entries: Vec<(Key, Value)>) -> Result<Edit> {
 }
 
 fn refusal(name: &str) -> String {
+    if name.starts_with("proxy.website.hosts.") {
+        return format!(
+            "{name} needs quotes around the host name: 'proxy.website.hosts.\"www.example.com\"'"
+        );
+    }
     let similar = SHARED.iter().find(|key| strsim::damerau_levenshtein(key, name) <= 2);
     let hint = similar.map(|key| format!(" Did you mean {key}?")).unwrap_or_default();
     format!(
@@ -170,6 +207,8 @@ mod tests {
             ("proxy.remote.old.secret_key", "1e5", "\"1e5\""),
             ("proxy.remote.old.read_only", "TRUE", "true"),
             ("proxy.remote.old.accounts", "AUTH_a, AUTH_b", "[\"AUTH_a\", \"AUTH_b\"]"),
+            ("proxy.remote.old.accounts", "AUTH_a\r\n7", "[\"AUTH_a\", \"7\"]"),
+            ("image.import.ports", "80,8080", "[80, 8080]"),
             ("proxy.token_life", "2h", "\"2h\""),
             ("image.quotas.image_count_total", "-1", "-1"),
             ("proxy.website.hosts.\"www.example.com\"", "7", "\"7\""),
