@@ -211,6 +211,8 @@ def test_a_cluster_is_administered_through_whichever_node_works(new_cluster, new
     assert "--node" in laptop.refusal("device", "add", "d2", root / "new")
     assert "absolute path" in laptop.refusal("device", "add", "d2", "new", "--node", "n3")
     assert "The nodes are: n1, n2, n3" in laptop.refusal("logs", "--node", "n4")
+    assert "system disk" in laptop.refusal("device", "add", "d2", f"/{root.name}/typo", "--node", "n3")
+    (root / "new").mkdir()
     laptop.cli("device", "add", "d2", root / "new", "--node", "n3")
     assert str(root / "new") in third.config.read_text()
     assert laptop.json("cluster", "watch")["complete"]
