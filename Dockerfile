@@ -1,6 +1,6 @@
 # `docker build -t kodiak .` compiles Kodiak. `make image` passes BINARY=prebuilt, and a context that holds the binary.
 ARG BASE=debian:bookworm-slim
-ARG RUST=rust:1.95-bookworm
+ARG RUST=rust:1.100-bookworm
 ARG BINARY=compiled
 
 FROM ${RUST} AS compiled

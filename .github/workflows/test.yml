@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces and mount file systems.
       options: --privileged --init
     env:
@@ -32,12 +32,15 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$PWD"
       - run: rustup component add clippy rustfmt
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       # RocksDB, the tools, and the copy of the tree in which .ci/run builds. A cache is saved once for each key.
       - uses: actions/cache@v4
         with:
           path: |
             /var/cache/kodiak
             /usr/local/cargo/registry
-          key: ${{ matrix.name }}-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'scripts/rocksdb') }}-${{ github.sha }}
-          restore-keys: ${{ matrix.name }}-rust-1.95-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'scripts/rocksdb') }}-
+          key: ${{ matrix.name }}-rust-1.100-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'scripts/rocksdb') }}-${{ github.sha }}
+          restore-keys: ${{ matrix.name }}-rust-1.100-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'scripts/rocksdb') }}-
       - run: ${{ matrix.command }}

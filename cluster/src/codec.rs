@@ -41,7 +41,7 @@ impl<E: Serialize, D> Encoder for Postcard<E, D> {
     type Error = Status;
 
     fn encode(&mut self, item: E, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        let bytes = postcard::to_stdvec(&item).map_err(|error| Status::internal(error.to_string()))?;
+        let bytes = postcard::to_vec(&item).map_err(|error| Status::internal(error.to_string()))?;
         to.put_slice(&bytes);
         Ok(())
     }

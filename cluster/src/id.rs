@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use rand::RngCore;
+use rand::Rng;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 macro_rules! hex_id {
@@ -60,31 +60,38 @@ macro_rules! hex_id {
 
 hex_id!(
     /// Which cluster: random, for ever.
-    ClusterId, 16
+    ClusterId,
+    16
 );
 hex_id!(
     /// Which disk: random, written into its folder.
-    DiskId, 16
+    DiskId,
+    16
 );
 hex_id!(
     /// One run of a node's process: random at each start.
-    BootId, 16
+    BootId,
+    16
 );
 hex_id!(
     /// BLAKE3 of a map's bytes.
-    Digest, 32
+    Digest,
+    32
 );
 hex_id!(
     /// SHA-256 of a certificate, as `openssl x509 -fingerprint -sha256` prints it without colons.
-    Fingerprint, 32
+    Fingerprint,
+    32
 );
 hex_id!(
     /// BLAKE3 of a public key (its `SubjectPublicKeyInfo`).
-    KeyDigest, 32
+    KeyDigest,
+    32
 );
 hex_id!(
     /// BLAKE3 of a join token's secret.
-    TokenHash, 32
+    TokenHash,
+    32
 );
 
 impl ClusterId {

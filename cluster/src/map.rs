@@ -256,8 +256,7 @@ impl ClusterMap {
         let mut out = Vec::with_capacity(HEADER);
         out.extend_from_slice(MAGIC);
         out.extend_from_slice(&VERSION.to_le_bytes());
-        let failed = |error: postcard::Error| MapError::Contradiction(error.to_string());
-        let mut out = postcard::to_extend(self, out).map_err(failed)?;
+        postcard::to_extend(self, &mut out).map_err(|error| MapError::Contradiction(format!("{error:?}")))?;
         let checksum = blake3::hash(&out);
         out.extend_from_slice(checksum.as_bytes());
         Ok(out.into())
@@ -279,7 +278,7 @@ impl ClusterMap {
         if version != VERSION {
             return Err(MapError::Version { found: version });
         }
-        let contradicts = |error: postcard::Error| MapError::Contradiction(error.to_string());
+        let contradicts = |error| MapError::Contradiction(format!("cannot decode it: {error:?}"));
         let (map, rest) = postcard::take_from_bytes::<ClusterMap>(&body[HEADER..]).map_err(contradicts)?;
         if !rest.is_empty() {
             return Err(MapError::Contradiction("unexpected trailing data".into()));

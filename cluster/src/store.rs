@@ -176,8 +176,8 @@ impl Stored {
         };
         let mut out = MAGIC.to_vec();
         out.extend_from_slice(&VERSION.to_le_bytes());
-        let encoded = postcard::to_extend(&form, out);
-        let mut out = encoded.map_err(|error| failed(MapError::Contradiction(error.to_string())))?;
+        let encoded = postcard::to_extend(&form, &mut out);
+        encoded.map_err(|error| failed(MapError::Contradiction(error.to_string())))?;
         let checksum = blake3::hash(&out);
         out.extend_from_slice(checksum.as_bytes());
         file::replace(&self.path, &out).map_err(|source| StoreError::Io { path: self.path.clone(), source })

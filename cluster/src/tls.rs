@@ -36,7 +36,7 @@ pub enum TlsError {
 }
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(kodiak_listener::crypto_provider())
 }
 
 fn roots(authority: &CertificateDer<'static>) -> Result<RootCertStore, rustls::Error> {

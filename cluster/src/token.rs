@@ -57,7 +57,7 @@ impl JoinToken {
     /// The text that a person carries to the other machine.
     pub fn text(&self) -> String {
         // Nothing in it can fail to be encoded.
-        let bytes = postcard::to_stdvec(self).unwrap_or_default();
+        let bytes = postcard::to_vec(self).unwrap_or_default();
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }

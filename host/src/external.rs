@@ -158,7 +158,7 @@ impl Credentials {
             |error: rustls::Error| Error::Settings(format!("unusable OVN certificate or key: {error}"));
         let mut roots = RootCertStore::empty();
         self.authorities.into_iter().try_for_each(|authority| roots.add(authority)).map_err(unusable)?;
-        let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        let config = ClientConfig::builder_with_provider(Arc::new(kodiak_listener::crypto_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|builder| {
                 builder.with_root_certificates(roots).with_client_auth_cert(self.chain, self.key)

@@ -62,7 +62,7 @@ impl Host {
 
     pub(crate) async fn watch_ovn_version(&self) -> Infallible {
         if !self.follows_remote_ovn() {
-            return std::future::pending().await;
+            std::future::pending::<!>().await;
         }
         loop {
             // The sender lives as long as this host, so this cannot fail.

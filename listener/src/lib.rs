@@ -8,6 +8,7 @@
 mod accept;
 pub mod access;
 pub mod audit;
+mod crypto;
 mod forwarded;
 mod pem;
 mod pinned;
@@ -16,6 +17,7 @@ mod tls;
 mod trust;
 
 pub use accept::{Connection, Limits, Listener, Transport, WhenFull};
+pub use crypto::crypto_provider;
 pub use forwarded::{Client, ForwardingError, HeaderFamily, InvalidNetwork, Peer, TrustedProxies};
 pub use pem::{TlsError, read_certificates, read_pem};
 pub use pinned::{PINNED_PROTOCOL, PinnedTls};

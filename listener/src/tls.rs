@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::crypto::ring;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -64,7 +63,7 @@ impl Loaded {
         let validity = x509_parser::parse_x509_certificate(&chain[0])
             .map(|(_, leaf)| leaf.validity().clone())
             .map_err(|error| TlsError::new(&files.certificate, error))?;
-        let key = ring::sign::any_supported_type(&read_key(&files.key)?).map_err(|_| {
+        let key = rustls::crypto::ring::sign::any_supported_type(&read_key(&files.key)?).map_err(|_| {
             TlsError::new(
                 &files.key,
                 "unsupported key. Use RSA with 2048 to 4096 bits, P-256, P-384 or Ed25519",
@@ -104,7 +103,7 @@ impl Tls {
     /// Reads the files and checks that they belong together. See also [`Tls::check_dates`].
     pub fn load(files: TlsFiles, handshake_timeout: Duration) -> Result<Tls, TlsError> {
         let served = Arc::new(Served(ArcSwap::from_pointee(Loaded::read(&files)?)));
-        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(crate::crypto_provider()))
             .with_safe_default_protocol_versions()
             .map_err(|error| TlsError::new(&files.certificate, error))?
             .with_no_client_auth()

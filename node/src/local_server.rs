@@ -44,7 +44,7 @@ pub async fn serve(
     running: &Arc<RunningNode>,
     devices: &Devices<'_>,
 ) -> Infallible {
-    let Some(listener) = listener else { return std::future::pending().await };
+    let Some(listener) = listener else { std::future::pending::<!>().await };
     let (mut requests, allowed) = (FuturesUnordered::new(), [0, rustix::process::geteuid().as_raw()]);
     loop {
         tokio::select! {

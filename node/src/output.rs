@@ -33,7 +33,7 @@ pub fn line(text: Arguments<'_>) {
     }
 }
 
-/// Like [`line`], for text whose control characters are meant.
+/// Like [`line()`], for text whose control characters are meant.
 pub fn raw_line(text: &str) {
     match writeln!(std::io::stdout().lock(), "{text}") {
         Ok(()) => {}

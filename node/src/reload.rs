@@ -316,7 +316,7 @@ pub(crate) async fn run(
                 }
                 loaded.clone_from(&seen);
             }
-            else => return std::future::pending().await,
+            else => std::future::pending::<!>().await,
         }
         // The outcome is logged.
         let _ = reloader.reload(devices()).await;

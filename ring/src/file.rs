@@ -248,14 +248,12 @@ fn parse(bytes: &[u8]) -> Result<(RingBuilder, &[u8]), RingError> {
     if stride > 0 {
         let partitions = builder.partitions();
         let slots = cursor.take(partitions * stride * 2)?;
-        let slots: Vec<u16> =
-            slots.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]])).collect();
+        let slots: Vec<u16> = slots.as_chunks().0.iter().copied().map(u16::from_le_bytes).collect();
         if slots.iter().any(|&slot| slot != NO_DEVICE && usize::from(slot) >= count) {
             return Err(corrupt("a partition is assigned to an unknown device"));
         }
-        let hours = cursor.take(partitions * 4)?.chunks_exact(4);
-        builder.moved_at =
-            hours.map(|four| u32::from_le_bytes([four[0], four[1], four[2], four[3]])).collect();
+        let (hours, _) = cursor.take(partitions * 4)?.as_chunks();
+        builder.moved_at = hours.iter().copied().map(u32::from_le_bytes).collect();
         builder.assignment = Some(Assignment { stride, slots });
     }
     if version == VERSION_WITH_CLASSES {

@@ -48,7 +48,7 @@ fn builder() -> ClientBuilder {
 
 fn builder_bypassing(direct: &[IpAddr]) -> ClientBuilder {
     // Whoever was first has installed the same.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = kodiak_listener::crypto_provider().install_default();
     let builder = reqwest::Client::builder()
         .no_proxy()
         .timeout(PATIENCE)

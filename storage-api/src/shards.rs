@@ -416,7 +416,7 @@ impl ShardMap {
     /// As bytes.
     pub fn encode(&self) -> Vec<u8> {
         // Serializing plain data into memory cannot fail.
-        postcard::to_extend(self, vec![FORMAT]).unwrap_or_default()
+        postcard::to_vec(&(FORMAT, self)).unwrap_or_default()
     }
 
     /// The inverse of [`ShardMap::encode`].

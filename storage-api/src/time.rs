@@ -143,7 +143,7 @@ impl Clock {
     pub fn now(&self) -> Timestamp {
         let physical = if self.is_held() { 0 } else { (self.wall)() << LOGICAL_BITS };
         let next = |last: u64| Some(physical.max(last + 1));
-        let last = self.last.fetch_update(Ordering::AcqRel, Ordering::Acquire, next);
+        let last = self.last.try_update(Ordering::AcqRel, Ordering::Acquire, next);
         let last = last.unwrap_or_else(|unchanged| unchanged);
         Timestamp { hybrid: physical.max(last + 1), node: self.node }
     }

@@ -22,7 +22,7 @@ FILES = {
 }
 # It finishes only after Cargo has compiled a crate that depends on it.
 ROCKSDB = """
-timeout 120 sh -c 'until ls target/debug/deps/libprogram-*.rlib >/dev/null 2>&1; do sleep 0.05; done'
+timeout 120 sh -c 'until ls target/debug/build/program/*/out/libprogram-*.rlib >/dev/null 2>&1; do sleep 0.05; done'
 echo 'int version(void) { return 11; }' | cc -c -x c - -o version.o
 mkdir -p "$1" && ar crs "$1/librocksdb.a" version.o
 """

@@ -9,6 +9,9 @@ mod setup;
 mod store;
 pub mod workload;
 
+// These are dependencies only for their features. See Cargo.toml.
+use {kodiak_proxy as _, kodiak_service as _};
+
 pub use client::{Answer, Client};
 pub use ledger::{Depth, Ledger, content};
 pub use linearizable::{Event, Operation, Value, linearizable};

@@ -1,6 +1,6 @@
 //! Which binary the tests run, and for how many rounds.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
 
@@ -29,7 +29,8 @@ pub fn program() -> Result<PathBuf> {
 /// `cargo test` does not build another package's binary, which would leave it missing or stale.
 fn build() -> Result<PathBuf> {
     let test = std::env::current_exe()?;
-    let folder = test.parent().and_then(Path::parent).context("the test is not in a build folder")?;
+    // Cargo puts a test at PROFILE/build/PACKAGE/HASH/out/TEST.
+    let folder = test.ancestors().nth(5).context("the test is not in a build folder")?;
     let target = folder.parent().context("the test is not in a target folder")?;
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--workspace", "--locked", "--bin", "kodiak", "--target-dir"]).arg(target);

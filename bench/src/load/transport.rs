@@ -76,7 +76,7 @@ pub fn tls_config(ca_file: &Path) -> anyhow::Result<Arc<ClientConfig>> {
     }
     // Servers differ in the cipher they prefer. Offering only TLS 1.3's mandatory one keeps them comparable.
     let optional = [CipherSuite::TLS13_AES_256_GCM_SHA384, CipherSuite::TLS13_CHACHA20_POLY1305_SHA256];
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = kodiak_listener::crypto_provider();
     provider.cipher_suites.retain(|suite| !optional.contains(&suite.suite()));
     let builder =
         ClientConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions()?;

@@ -62,7 +62,7 @@ impl Window {
         }
         match &self.tickets {
             Some(tickets) if now >= self.from => {
-                tickets.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+                tickets.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
             }
             _ => true,
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
+use kodiak_listener::crypto_provider;
 use kodiak_ring::PlacementKey;
 use kodiak_storage_api::remote::{ClusterView, Party, RemoteNode, Settings, host_name};
 use kodiak_storage_api::{
@@ -13,7 +14,6 @@ use kodiak_storage_api::{
 };
 use kodiak_storage_node::{Server, ServerSettings};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -169,7 +169,7 @@ fn configs() -> anyhow::Result<(ClientConfig, ServerConfig)> {
     let certificate = CertificateParams::new(vec![host_name("n1", CLUSTER)])?.signed_by(&key, &issuer)?;
     let chain = vec![certificate.der().clone()];
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
-    let provider = Arc::new(default_provider());
+    let provider = Arc::new(crypto_provider());
     let versions = &[&rustls::version::TLS13];
     let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
     let client =

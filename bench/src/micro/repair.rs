@@ -158,7 +158,7 @@ impl Rig {
         for tree in map.trees() {
             for node in &self.nodes[1..] {
                 let digests = node.digests(DeviceIndex(0), tree, map.partitions(tree)?).await?;
-                bytes += postcard::to_stdvec(&digests)?.len();
+                bytes += postcard::to_vec(&digests)?.len();
             }
         }
         Ok(bytes)

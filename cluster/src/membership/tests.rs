@@ -323,8 +323,8 @@ async fn a_machine_that_was_put_back_from_a_snapshot_is_refused() {
 fn the_hello_of_the_version_before_is_understood() {
     let hello =
         Hello { boot: BootId([1; 16]), address: address(1), epoch: Epoch(3), reached: Timestamp::ZERO };
-    let now = postcard::to_stdvec(&Request::Hello(hello.clone())).unwrap();
-    let reached = postcard::to_stdvec(&Timestamp::ZERO).unwrap().len();
+    let now = postcard::to_vec(&Request::Hello(hello.clone())).unwrap();
+    let reached = postcard::to_vec(&Timestamp::ZERO).unwrap().len();
     let before = &now[..now.len() - reached];
     assert!(matches!(postcard::from_bytes(before), Ok(Request::Hello(read)) if read == hello));
 }

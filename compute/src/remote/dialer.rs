@@ -7,7 +7,7 @@ use kodiak_service::db::Database;
 use kodiak_service::vault::Vault;
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rustls::ClientConfig;
 
 use super::authority::{Authority, Kind};

@@ -20,7 +20,7 @@ use super::authority::{der, digest};
 pub const H2: &[u8] = b"h2";
 
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(kodiak_listener::crypto_provider())
 }
 
 fn roots(authority: CertificateDer<'_>) -> Result<Arc<RootCertStore>, rustls::Error> {

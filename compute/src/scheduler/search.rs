@@ -61,7 +61,7 @@ mod tests {
     use kodiak_service::db::{Record, Stored, Write};
     use kodiak_service::testing::on_each_database;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::model::AggregateId;

@@ -105,12 +105,12 @@ pub async fn serve_network(host: &Host, dial: Arc<dyn Dial>) -> Infallible {
 async fn serve_southbound(host: &Host, dial: Arc<dyn Dial>) -> Infallible {
     loop {
         let bound = match host.southbound_socket() {
-            Ok(None) => return std::future::pending().await,
+            Ok(None) => std::future::pending::<!>().await,
             Ok(Some(path)) => serve_socket(&path, dial.clone(), Tunnel::Southbound),
             Err(error) => Err(Error::internal(error)),
         };
         match bound {
-            Ok(serving) => return serving.await,
+            Ok(serving) => serving.await,
             Err(error) => tracing::error!(?error, "failed to serve the southbound socket"),
         }
         sleep(RETRY_PAUSE).await;

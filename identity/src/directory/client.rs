@@ -93,7 +93,7 @@ impl Directory {
                     let certificate = certificate.map_err(|error| unusable(error.to_string()))?;
                     roots.add(certificate).map_err(|error| unusable(error.to_string()))?;
                 }
-                let provider = Arc::new(rustls::crypto::ring::default_provider());
+                let provider = Arc::new(kodiak_listener::crypto_provider());
                 let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
                 let tls = tls.map_err(|error| unusable(error.to_string()))?;
                 Some(Arc::new(tls.with_root_certificates(roots).with_no_client_auth()))

@@ -7,7 +7,7 @@ use kodiak_service::db::{Connection, Record, Select};
 use kodiak_service::page::Filter;
 use kodiak_service::policy::Target;
 use kodiak_service::{Error, Result};
-use rand::RngCore;
+use rand::Rng;
 use serde::Deserialize;
 
 use super::delegation::{RoleReference, check_end, check_unrestricted, chosen, project_of};

@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use kodiak_auth::Secret;
 use kodiak_service::Result;
 use kodiak_service::db::{Connection, Record, Select};
-use rand::RngCore;
+use rand::Rng;
 use serde_json::{Value, json};
 
 use super::resource::insert;

@@ -11,7 +11,7 @@ use kodiak_service::page::{Filter, Page, Query};
 use kodiak_service::policy::Target;
 use kodiak_service::{Error, Result, values};
 use quick_cache::sync::Cache;
-use rand::RngCore;
+use rand::Rng;
 
 use super::resource::insert;
 use super::{Change, Identity, Resource};

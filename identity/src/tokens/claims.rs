@@ -15,7 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use kodiak_service::clock::Timestamp;
-use rand::RngCore;
+use rand::Rng;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{DelegationId, ScopeId};
@@ -201,7 +201,7 @@ impl Claims {
         bytes.extend(key.0.to_be_bytes());
         let mut nonce = [0; NONCE];
         rand::rng().fill_bytes(&mut nonce);
-        let claims = postcard::to_stdvec(&self.wire()).ok()?;
+        let claims = postcard::to_vec(&self.wire()).ok()?;
         let sealed = key.1.encrypt(&XNonce::from(nonce), Payload { msg: &claims, aad: &bytes }).ok()?;
         bytes.extend(nonce);
         bytes.extend(sealed);
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn the_format_is_the_one_that_is_out_there() {
-        let wire = postcard::to_stdvec(&claims(ScopeId::Domain("default".into())).wire()).unwrap();
+        let wire = postcard::to_vec(&claims(ScopeId::Domain("default".into())).wire()).unwrap();
         let expected = "000123456789abcdef0123456789abcdef02020764656661756c740380897a80aff9a1220e\
                         01010101010101010101010101010101010202020202020202020202020202020200";
         let expected = expected.replace(' ', "");

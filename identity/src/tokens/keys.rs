@@ -11,7 +11,7 @@ use chacha20poly1305::aead::KeyInit;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Database, execute, row, rows};
 use kodiak_service::{Error, Result, values};
-use rand::RngCore;
+use rand::Rng;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 use zeroize::Zeroizing;

@@ -24,7 +24,7 @@ pub fn limit(query: &Query, default: usize) -> Result<usize> {
 pub fn order(query: &Query) -> Result<Vec<(&str, &str)>> {
     let key = query.one("sort_key")?.unwrap_or("created_at");
     let direction = query.one("sort_dir")?.unwrap_or("desc");
-    let tie_break = Some(("created_at", direction)).filter(|_| key != "created_at");
+    let tie_break = (key != "created_at").then_some(("created_at", direction));
     Ok([(key, direction)].into_iter().chain(tie_break).collect())
 }
 

@@ -66,7 +66,7 @@ impl<'a> Listing<'a> {
         let said = match query.one("member_status")? {
             Some("all") => None,
             Some(said) => Some(Consent::called(said).ok_or_else(|| unknown("member_status", said))?),
-            None => Some(Consent::Accepted).filter(|_| !viewer.is_admin),
+            None => (!viewer.is_admin).then_some(Consent::Accepted),
         };
         let visibilities = match query.one("visibility")? {
             Some("all") => Visibility::ALL.to_vec(),

@@ -106,7 +106,7 @@ pub fn vmdk(header: &[u8], directory: &[u8]) -> Result<Disk, Refusal> {
         }
         at => Cluster::At(at),
     };
-    let tables = directory.chunks_exact(4).map(|entry| number(entry) * SECTOR).collect();
+    let tables = directory.as_chunks::<4>().0.iter().map(|entry| number(entry) * SECTOR).collect();
     Ok(Disk { size, cluster, tables, entries, width: 4, says: Box::new(says) })
 }
 

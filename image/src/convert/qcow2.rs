@@ -69,7 +69,7 @@ impl Header {
     /// The disk, whose first table has these bytes.
     pub fn disk(self, first: &[u8]) -> Disk {
         let cluster = 1 << self.bits;
-        let tables = first.chunks_exact(8).map(|entry| number(entry, 0, 8) & OFFSET).collect();
+        let tables = first.as_chunks::<8>().0.iter().map(|entry| number(entry, 0, 8) & OFFSET).collect();
         let says = Box::new(move |entry: &[u8]| self.says(entry));
         let width = if self.is_extended { 16 } else { 8 };
         Disk { size: self.size, cluster, tables, entries: cluster / width as u64, width, says }

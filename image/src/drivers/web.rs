@@ -103,7 +103,7 @@ impl Web {
 
     fn connect(&self) -> Result<Client> {
         // Whoever was first has installed the same.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = kodiak_listener::crypto_provider().install_default();
         let settings = self.settings.clone();
         let redirects = Policy::custom(move |attempt| {
             if attempt.previous().len() > REDIRECTS {

@@ -27,7 +27,7 @@ async fn an_unseen_image_or_namespace_is_not_found_on_any_route() {
         {
             let path =
                 route.path.replace("{store}", "objects").replace("{member}", "b").replace("{tag}", "t");
-            let head = Some(Method::HEAD).filter(|_| route.method == Method::GET);
+            let head = (route.method == Method::GET).then_some(Method::HEAD);
             for method in [route.method.clone()].into_iter().chain(head) {
                 for who in OUTSIDERS {
                     let ask = async |image: &str, namespace: &str| {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng;
+use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
 use super::{Cidr, Ip};
@@ -48,7 +48,7 @@ pub fn default_pools(cidr: Cidr, gateway: Option<Ip>) -> Vec<Range> {
 }
 
 /// Random addresses to try, low ones first so that IPv6 addresses stay short. Random choice delays the reuse of an address.
-pub fn candidates(pools: &[Range], random: &mut impl Rng) -> Vec<Ip> {
+pub fn candidates(pools: &[Range], random: &mut impl RngExt) -> Vec<Ip> {
     let total = pools.iter().fold(0, |sum: u128, pool| sum.saturating_add(pool.size()));
     let windows = [(250, 4), (1 << 16, 4), (total, 16)];
     let windows =

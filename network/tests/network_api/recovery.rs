@@ -6,7 +6,7 @@ use kodiak_network::Settings;
 use kodiak_service::testing::until;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 
 use crate::cloud::*;

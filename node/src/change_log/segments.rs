@@ -49,7 +49,7 @@ pub struct Segment {
 
 impl Segment {
     pub fn encode(&self, vault: &Vault, position: &Position) -> Result<Bytes> {
-        let plain = postcard::to_stdvec(self).map_err(Error::internal)?;
+        let plain = postcard::to_vec(self).map_err(Error::internal)?;
         let compressed = zstd::bulk::compress(&plain, 1).map_err(Error::internal)?;
         Ok(vault.seal_bytes(&position.purpose(), &compressed)?.into())
     }

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use kodiak_auth::{FixedUser, Secret};
 use kodiak_cluster::disk::Slot;
 use kodiak_storage_node::{DeviceSettings, NodeSettings};
-use rand::RngCore;
+use rand::Rng;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 

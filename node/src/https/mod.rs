@@ -167,7 +167,7 @@ pub fn service_client(settings: &Settings, transport: &Transport) -> Result<Opti
 /// A client with which a command calls the listeners of the running server.
 pub fn command_client(settings: &Settings) -> Result<reqwest::Client> {
     // An error means that it is already installed.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = kodiak_listener::crypto_provider().install_default();
     let builder = reqwest::Client::builder().no_proxy();
     let builder = match &settings.tls {
         Some(tls) => {
@@ -182,7 +182,7 @@ pub fn command_client(settings: &Settings) -> Result<reqwest::Client> {
 /// A client for health checks on this machine. It sends no secret, and does not verify the certificate: a renewal or an
 /// edit of `kodiak.toml` must not get a container killed.
 pub fn probe_client() -> Result<reqwest::Client> {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = kodiak_listener::crypto_provider().install_default();
     Ok(reqwest::Client::builder()
         .no_proxy()
         .tls_certs_only([])

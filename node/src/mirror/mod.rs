@@ -147,7 +147,7 @@ impl Mirror {
     }
 
     fn write(&self, state: &NodeState) -> Result<()> {
-        let mut content = postcard::to_stdvec(state)?;
+        let mut content = postcard::to_vec(state)?;
         content.extend(checksum(&content, &self.key));
 
         let home = self.settings.lock().cluster.folder.clone();

@@ -47,12 +47,11 @@ impl Pin {
     /// name instead, from `ca_file` or from an authority that the system trusts.
     pub fn client(&self, ca_file: Option<&Path>) -> Result<reqwest::Client> {
         let verifier = Verifier { pin: self.clone(), own: Trust::new(ca_file)?, system: OnceLock::new() };
-        let mut config =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(verifier))
-                .with_no_client_auth();
+        let mut config = ClientConfig::builder_with_provider(Arc::new(kodiak_listener::crypto_provider()))
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_no_client_auth();
         config.alpn_protocols = vec![PINNED_PROTOCOL.to_vec(), b"http/1.1".to_vec()];
         kodiak_service::client::client_with_tls(config, &[]).ok().context("cannot set up TLS")
     }

@@ -27,7 +27,7 @@ pub struct LoginToken {
 
 impl LoginToken {
     pub(crate) fn text(&self) -> Result<String> {
-        Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(postcard::to_stdvec(self)?)))
+        Ok(format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(postcard::to_vec(self)?)))
     }
 }
 

@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::response::Builder;
 use http::{Response, StatusCode};
-use rand::RngCore;
+use rand::Rng;
 
 use super::{Payload, Ranges, ResponseBody, empty, full, streamed};
 use crate::store::{ByteStream, StoreError};

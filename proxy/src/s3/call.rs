@@ -127,7 +127,7 @@ impl Call {
     }
 
     pub(super) fn requester(&self) -> Requester<'_> {
-        let principal = Some(&self.principal).filter(|_| !self.is_anonymous());
+        let principal = (!self.is_anonymous()).then_some(&self.principal);
         Requester {
             principal,
             scope: self.scope.as_deref(),

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Method, Request, Response, Uri, Version};
 use hyper::body::{Body, Incoming};
 use kodiak_listener::{access, audit};
-use rand::Rng;
+use rand::RngExt;
 
 use super::meters::Meters;
 use super::paced::Paced;

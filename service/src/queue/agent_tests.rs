@@ -38,7 +38,7 @@ impl Tls {
         let chain = vec![made.cert.der().clone()];
         let mut roots = RootCertStore::empty();
         roots.add(chain[0].clone()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(kodiak_listener::crypto_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), provider.clone());
         let server =
             ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();

@@ -70,10 +70,10 @@ pub struct Frame {
 impl Frame {
     /// A message and the bytes that follow it, in a version.
     pub fn new(message: &impl Serialize, payload: Vec<Bytes>, version: u8) -> Result<Frame, FrameError> {
-        let unreadable = |error: postcard::Error| FrameError::Unreadable(error.to_string());
         let mut head = Vec::with_capacity(USUAL);
         head.resize(wire::HEAD + HEAD, 0);
-        let mut head = postcard::to_extend(message, head).map_err(unreadable)?;
+        postcard::to_extend(message, &mut head)
+            .map_err(|error| FrameError::Unreadable(format!("{error:?}")))?;
         let len = head.len() - wire::HEAD - HEAD;
         let len = u32::try_from(len).map_err(|_| FrameError::Long(u32::MAX as usize))?;
         head[wire::HEAD] = version;
@@ -130,7 +130,7 @@ impl Received {
         if !ours.contain(self.version) {
             return Err(FrameError::Version { theirs: self.version, ours });
         }
-        postcard::take_from_bytes(&self.message).map_err(|error| FrameError::Unreadable(error.to_string()))
+        postcard::take_from_bytes(&self.message).map_err(|error| FrameError::Unreadable(format!("{error:?}")))
     }
 
     /// The flow of a request. A malformed one is refused later, when the server reads it.

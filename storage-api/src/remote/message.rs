@@ -195,7 +195,7 @@ mod tests {
         let call = Call::ReadObject { key, data: true };
         let (device, row_device) = ("d1".into(), Some("d2".into()));
         let request = Request { head: head.clone(), patience: 5000, device, row_device, call };
-        let bytes = postcard::to_stdvec(&request).expect("a message");
+        let bytes = postcard::to_vec(&request).expect("a message");
         let shared = [2, b'a', b'b', 5, 128, 32, 2];
         let mut expected = shared.to_vec();
         expected.extend([136, 39, 2, b'd', b'1', 1, 2, b'd', b'2', 2, 1]);
@@ -203,15 +203,15 @@ mod tests {
         expected.push(1);
         assert_eq!(bytes, expected);
         let response = Response { head, result: Ok(Reply::Forgotten(3)) };
-        let bytes = postcard::to_stdvec(&response).expect("a message");
+        let bytes = postcard::to_vec(&response).expect("a message");
         assert_eq!(bytes, [&shared[..], &[0, 14, 3]].concat());
-        let tag = |call: Call| postcard::to_stdvec(&call).expect("a message")[0];
+        let tag = |call: Call| postcard::to_vec(&call).expect("a message")[0];
         assert_eq!(tag(Call::FinishWork { kind: WorkKind::Free, ids: Vec::new() }), 11);
         assert_eq!((tag(Call::Missing), tag(Call::Forget { items: Vec::new() })), (18, 20));
         let (tree, partition) = (Tree::Accounts, Partition::new(10, 300));
         let asked = Call::Digests { tree, partitions: partition.into() };
-        assert_eq!(postcard::to_stdvec(&asked).expect("a message"), [12, 0, 10, 172, 2, 173, 2]);
+        assert_eq!(postcard::to_vec(&asked).expect("a message"), [12, 0, 10, 172, 2, 173, 2]);
         let asked = Call::Buckets { tree, partition };
-        assert_eq!(postcard::to_stdvec(&asked).expect("a message"), [13, 0, 10, 172, 2]);
+        assert_eq!(postcard::to_vec(&asked).expect("a message"), [13, 0, 10, 172, 2]);
     }
 }

@@ -377,7 +377,7 @@ impl StorageNode for RemoteNode {
 
     async fn note(&self, device: DeviceIndex, note: Note) -> Result<NoteReply, NodeError> {
         // The note is the payload of a call that does nothing. An older node ignores the payload.
-        let payload = postcard::to_stdvec(&note).map_err(|error| self.unavailable(error))?;
+        let payload = postcard::to_vec(&note).map_err(|error| self.unavailable(error))?;
         match self.ask(device, Call::BlockInfos { keys: Vec::new() }, vec![payload.into()]).await? {
             (Reply::Bytes, reply) => postcard::from_bytes(&Received::joined(reply)).or_else(|_| self.odd()),
             _ => Ok(NoteReply::Unsupported),

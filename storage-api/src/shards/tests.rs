@@ -167,7 +167,8 @@ fn of_two_neighbours_the_second_takes_the_names_of_the_first() {
 fn maps_from_before_parts_were_merged_are_read() {
     let map = ShardMap::whole().split(Home::Container, "g", ShardId(at(1)), at(2)).expect("split");
     let old = (map.version, map.closing, map.ranges.clone());
-    let bytes = postcard::to_extend(&old, vec![FORMAT_WITHOUT_LEFT]).expect("bytes");
+    let mut bytes = vec![FORMAT_WITHOUT_LEFT];
+    postcard::to_extend(&old, &mut bytes).expect("bytes");
     assert_eq!(ShardMap::decode(&bytes), Ok(map));
 }
 

@@ -445,7 +445,7 @@ impl Directories {
         let (mut changed, mut taken) = (self.changed.lock(), self.taken.lock());
         let mut keys: Vec<DirectoryKey> = changed.iter().take(limit).copied().collect();
         let undelivered = taken.iter().filter(|key| !changed.contains(key)).copied();
-        keys.extend(undelivered.choose_multiple(&mut rand::rng(), limit - keys.len()));
+        keys.extend(undelivered.sample(&mut rand::rng(), limit - keys.len()));
         keys.iter().for_each(|key| _ = changed.remove(key));
         taken.extend(&keys);
         keys

@@ -24,8 +24,8 @@ struct StoredRow<'a> {
 
 /// Reads a live row from its value.
 pub fn decode_row(name: String, value: &[u8]) -> Result<Row, NodeError> {
-    let stored: StoredRow<'_> =
-        postcard::from_bytes(value).map_err(|error| NodeError::Corrupt(format!("listing entry: {error}")))?;
+    let stored: StoredRow<'_> = postcard::from_bytes(value)
+        .map_err(|error| NodeError::Corrupt(format!("listing entry: {error:?}")))?;
     Ok(Row {
         name,
         timestamp: stored.timestamp,

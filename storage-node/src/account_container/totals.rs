@@ -45,7 +45,7 @@ pub(super) struct Totals {
 impl Totals {
     pub(super) fn decode(value: &[u8]) -> Result<Totals, NodeError> {
         let (stats, rest): (Stats, _) = postcard::take_from_bytes(value)
-            .map_err(|error| NodeError::Corrupt(format!("listing totals: {error}")))?;
+            .map_err(|error| NodeError::Corrupt(format!("listing totals: {error:?}")))?;
         let current = match rest {
             [] => Current { is_partial: stats.rows > 0, ..Current::default() },
             _ => decode(rest)?,

@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
-use rand::RngCore;
+use rand::Rng;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
 use crate::engine::private;

@@ -65,7 +65,8 @@ struct Scope {
 }
 
 fn meta<M: serde::de::DeserializeOwned>(moved: &Move) -> Result<M, NodeError> {
-    postcard::from_bytes(&moved.meta).map_err(|error| NodeError::Corrupt(error.to_string()))
+    postcard::from_bytes(&moved.meta)
+        .map_err(|error| NodeError::Corrupt(format!("record metadata: {error:?}")))
 }
 
 /// Whether a needle is still needed where it was read.

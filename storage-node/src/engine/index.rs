@@ -347,7 +347,7 @@ impl Index {
             }
         }
         self.has_damage.store(is_damaged(&self.folder), Ordering::Release);
-        NodeError::Corrupt(format!("index: {error}"))
+        NodeError::Corrupt(format!("index: {error:?}"))
     }
 
     /// Bytes that are in memory only.
@@ -399,7 +399,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, NodeError> {
 /// Encodes a value with postcard.
 #[expect(clippy::expect_used, reason = "plain data into a growing vector: nothing to fail")]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("plain data")
+    postcard::to_vec(value).expect("plain data")
 }
 
 #[cfg(test)]

@@ -26,6 +26,8 @@
 //! The CRCs of header, metadata and table begin from the volume's random salt: a needle that a user
 //! hides in an object's data is never taken for one, and neither is one of an older volume.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use kodiak_storage_api::{
     BlockChecksums, BlockKey, CHECKSUM_CHUNK, Directory, DirectoryKey, Item, ObjectKey, ObjectPath, Row,
@@ -285,10 +287,11 @@ pub fn encode_head<M: Serialize>(
     meta: &M,
     data: &[Bytes],
     out: &mut Vec<u8>,
-) -> Result<Location, postcard::Error> {
+) -> Result<Location, postcard::SerializerError<Infallible, Infallible>> {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);
-    let mut bytes = postcard::to_extend(meta, std::mem::take(out))?;
+    let mut bytes = std::mem::take(out);
+    postcard::to_extend(meta, &mut bytes)?;
     if let Some(frame) = page_aligned(data) {
         let table = frame.len().div_ceil(CHECKSUM_CHUNK) * 4;
         let begins = at.offset as usize + bytes.len() - start + table;

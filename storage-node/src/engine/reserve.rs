@@ -134,7 +134,7 @@ impl Reserve {
 
 /// Adds `len` to what a kind of write has taken, unless that would exceed `limit`.
 fn take(taken: &AtomicU64, len: u64, limit: u64) -> bool {
-    taken.fetch_update(Relaxed, Relaxed, |taken| (taken + len <= limit).then_some(taken + len)).is_ok()
+    taken.try_update(Relaxed, Relaxed, |taken| (taken + len <= limit).then_some(taken + len)).is_ok()
 }
 
 #[cfg(test)]

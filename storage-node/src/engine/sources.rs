@@ -264,7 +264,7 @@ impl Sources {
     pub fn received_in_memory(&self, source: usize) -> bool {
         let dirty = |flush| (flush != CLEAN).then_some(DIRTY);
         self.peer(source)
-            .is_none_or(|peer| peer.flush.fetch_update(Ordering::AcqRel, Ordering::Acquire, dirty).is_ok())
+            .is_none_or(|peer| peer.flush.try_update(Ordering::AcqRel, Ordering::Acquire, dirty).is_ok())
     }
 
     /// Call before the index is flushed. Returns the sources that the flush will cover.

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use kodiak_storage_api::NodeError;
 use parking_lot::{Mutex, RwLock};
-use rand::RngCore;
+use rand::Rng;
 
 use crate::engine::btrfs;
 use crate::engine::disk::{Disk, DiskFile};

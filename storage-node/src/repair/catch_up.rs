@@ -31,7 +31,7 @@ impl Repairer {
     /// Catches up at the start, after each failure of the device, and on request.
     pub(super) async fn keep_caught_up(&self, index: DeviceIndex) -> Infallible {
         let slot = self.local.get().and_then(|node| node.devices.slot(index).ok());
-        let Some(health) = slot.map(|slot| slot.health.clone()) else { return std::future::pending().await };
+        let Some(health) = slot.map(|slot| slot.health.clone()) else { std::future::pending::<!>().await };
         // The passes' rate limiter serves in order, and a backfill keeps hundreds of writes waiting in it.
         let pace = Arc::new(Pace::new(self.settings.rate));
         let mut attempts = 0;

@@ -444,7 +444,7 @@ fn count(
 /// The timestamp that a row's or a tombstone's value begins with.
 pub fn row_timestamp(value: &[u8]) -> Result<Timestamp, NodeError> {
     let taken = postcard::take_from_bytes(value).map(|(at, _)| at);
-    taken.map_err(|error| NodeError::Corrupt(format!("listing entry: {error}")))
+    taken.map_err(|error| NodeError::Corrupt(format!("listing entry: {error:?}")))
 }
 
 /// Visits what a snapshot has under keys that begin with `prefix`.

@@ -46,7 +46,7 @@ pub fn page(device: &Device, state: &[u8], limit: usize) -> Result<ScanPage, Nod
         ControlFlow::Break(())
     });
     walked.map_err(|error| fault::response(&error))?;
-    page.next = postcard::to_extend(&(next, end), vec![MARK]).ok().filter(|_| next < end).map(ScanCursor);
+    page.next = postcard::to_vec(&(MARK, next, end)).ok().filter(|_| next < end).map(ScanCursor);
     Ok(page)
 }
 

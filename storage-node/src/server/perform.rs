@@ -106,7 +106,7 @@ async fn note(node: &dyn StorageNode, device: DeviceIndex, payload: &[u8]) -> An
 }
 
 fn encode(value: &impl serde::Serialize) -> Result<Bytes, NodeError> {
-    postcard::to_stdvec(value).map(Bytes::from).map_err(|error| NodeError::Unavailable(error.to_string()))
+    postcard::to_vec(value).map(Bytes::from).map_err(|error| NodeError::Unavailable(error.to_string()))
 }
 
 async fn read_object(node: &dyn StorageNode, device: DeviceIndex, key: ObjectKey, data: bool) -> Answer {

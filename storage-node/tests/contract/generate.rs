@@ -12,7 +12,7 @@ use kodiak_storage_api::{
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::operation::{DEVICE, FAR_FUTURE, Operation, QUEUES};
 

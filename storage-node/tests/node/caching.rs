@@ -11,7 +11,7 @@ use kodiak_storage_api::{
 };
 use kodiak_storage_node::disk::{Disk, SystemDisk};
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use rustix::fs::{Advice, OFlags, fadvise};
 use rustix::io::{Errno, ReadWriteFlags, preadv2};
 

@@ -7,7 +7,7 @@ use kodiak_ring::NewDevice;
 use kodiak_storage_api::{Assignment, Begins, DeviceIndex, ListQuery, Share, StorageNode, Tree, WorkKind};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::cluster::{Cluster, TREES};
 

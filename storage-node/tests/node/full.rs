@@ -13,7 +13,7 @@ use kodiak_storage_api::{
 use kodiak_storage_node::NodeSettings;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
 use crate::rig::{Rig, block, object_key, put_block, record, settings};

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use kodiak_storage_node::disk::{Disk, DiskFile, Space, SystemDisk};
-use rand::Rng;
+use rand::RngExt;
 
 /// Disks lose whole sectors.
 const SECTOR: usize = 512;
@@ -37,7 +37,7 @@ fn power_is_off() -> io::Error {
 
 impl LossyDisk {
     /// Cuts the power: of the unsynced sectors, a random part reaches the files.
-    pub fn cut(&self, random: &mut impl Rng) {
+    pub fn cut(&self, random: &mut impl RngExt) {
         let mut state = self.0.lock().unwrap();
         state.off = true;
         for (path, writes) in std::mem::take(&mut state.unsynced) {

@@ -271,8 +271,8 @@ async fn a_deletion_of_a_minority_does_not_hide_the_rows_of_a_majority() {
         cluster.pass(&ALL).await;
     }
     let key = cluster.map.container("a/c");
-    for node in 0..2 {
-        let info = cluster.nodes[node].read_directory(DeviceIndex(0), key).await.unwrap().unwrap();
+    for node in &cluster.nodes[..2] {
+        let info = node.read_directory(DeviceIndex(0), key).await.unwrap().unwrap();
         assert!(info.directory.exists() && info.stats.rows == 10, "{info:?}");
     }
 }

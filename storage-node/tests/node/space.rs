@@ -7,7 +7,7 @@ use kodiak_storage_api::{
     Work, WorkKind,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use rustix::io::Errno;
 

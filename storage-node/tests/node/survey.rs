@@ -107,7 +107,7 @@ struct Resetting {
 
 macro_rules! reset {
     ($link:ident, buckets $arguments:tt) => {
-        match $link.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)) {
+        match $link.failures.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)) {
             Ok(_) => Err(NodeError::Unavailable("connection reset".into())),
             Err(_) => $link.node.buckets $arguments.await,
         }

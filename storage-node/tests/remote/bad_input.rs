@@ -83,7 +83,7 @@ fn wire(head: &kodiak_storage_api::remote::Head) -> Vec<u8> {
         row_device: None,
         call: Call::ReadDirectory { key: crate::rig::directory_key("nobody") },
     };
-    let message = postcard::to_stdvec(&request).expect("a message");
+    let message = postcard::to_vec(&request).expect("a message");
     let mut all = vec![PROTOCOL];
     all.extend((message.len() as u32).to_be_bytes());
     all.extend(message);
@@ -262,7 +262,7 @@ async fn garbage_at_every_layer_does_not_stop_the_server() {
         }
         post(&machines, &config, garbage.clone()).await;
         let mut changed = call.clone();
-        for pair in garbage.chunks_exact(2).take(4) {
+        for pair in garbage.as_chunks::<2>().0.iter().take(4) {
             let at = usize::from(pair[0]) % changed.len();
             changed[at] ^= pair[1];
         }

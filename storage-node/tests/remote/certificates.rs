@@ -22,6 +22,7 @@ pub struct Credentials {
 }
 
 fn provider() -> Arc<CryptoProvider> {
+    #[expect(deprecated, reason = "Kodiak uses this provider")]
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

@@ -321,7 +321,7 @@ impl Key {
         let mut next = self.clone();
         next.versions.iter_mut().filter(|old| old.write == edited.write).for_each(|old| *old = edited);
         // Swift's POST does not say which version it changed.
-        Ok((next, Some(edited).filter(|_| !matches!(edit, Edit::Metadata(_)))))
+        Ok((next, (!matches!(edit, Edit::Metadata(_))).then_some(edited)))
     }
 
     /// The state after [`Rules::Noncurrent`] has removed these versions, if it may.

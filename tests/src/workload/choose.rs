@@ -1,6 +1,6 @@
 //! Chooses a client's next operation from what the key's clients have seen so far.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 

@@ -125,7 +125,7 @@ impl Prepared {
             }
         }));
         let toggle = async {
-            for turn in 0.. {
+            for turn in 0..usize::MAX {
                 sleep(TOGGLE).await;
                 let call = buckets::set_versioning(&self.name, turn % 2 == 1);
                 // The model allows either state at any time, so the outcome does not matter.

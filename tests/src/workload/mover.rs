@@ -41,7 +41,7 @@ impl Mover {
     }
 
     async fn alternate(&self, bucket: &str) {
-        for turn in 0.. {
+        for turn in 0..usize::MAX {
             let to = if turn % 2 == 0 { ERASURE_POLICY } else { REPLICATED_POLICY };
             let Some(started) = self.send(turn, &start(bucket, to)).await else {
                 sleep(POLL).await;

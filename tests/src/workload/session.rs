@@ -114,7 +114,6 @@ impl Session {
         for (name, value) in &call.headers {
             request = request.header(*name, value);
         }
-        #[expect(clippy::expect_used, reason = "the workload builds only valid requests")]
         let request = request.body(call.body.clone()).expect("a valid request");
         timeout(TIMEOUT, self.transport.send(node, call.api, request)).await.unwrap_or(Err(Lost::NoResponse))
     }

@@ -6,7 +6,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use kodiak_tests::{Client, Depth, Ledger, Store, load, scaled};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Older names that are read again after each crash; all are listed again, and all are read at the end.
 const SAMPLE: usize = 50;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Method;
 use kodiak_tests::{Client, Store, content};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const NAMES: u64 = 60;
 /// How long replicas may take to answer for all of them.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use http::Method;
 use kodiak_tests::{Client, Event, Operation, Store, linearizable};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const KEYS: usize = 4;
 const CLIENTS: u64 = 6;

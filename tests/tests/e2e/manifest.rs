@@ -17,7 +17,7 @@ const ALLOWED: [(&str, &[&str]); 31] = [
     ("kodiak-resources", &[]),
     ("kodiak-storage-api", &["kodiak-fs", "kodiak-resources", "kodiak-ring"]),
     ("kodiak-storage-node", &["kodiak-fs", "kodiak-ring", "kodiak-storage-api"]),
-    ("kodiak-cluster", &["kodiak-fs", "kodiak-ring", "kodiak-storage-api"]),
+    ("kodiak-cluster", &["kodiak-fs", "kodiak-listener", "kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-store", &["kodiak-auth", "kodiak-listener", "kodiak-ring", "kodiak-storage-api"]),
     ("kodiak-aws", &["kodiak-store"]),
     ("kodiak-transfer", &["kodiak-aws", "kodiak-storage-api", "kodiak-store"]),
@@ -38,10 +38,10 @@ const ALLOWED: [(&str, &[&str]); 31] = [
     ("kodiak-sql", &["kodiak-auth", "kodiak-listener"]),
     ("kodiak-blocks", &["kodiak-auth", "kodiak-listener", "kodiak-sql"]),
     ("kodiak-service", &["kodiak-auth", "kodiak-blocks", "kodiak-listener", "kodiak-sql"]),
-    ("kodiak-identity", &["kodiak-auth", "kodiak-service"]),
-    ("kodiak-image", &["kodiak-service"]),
+    ("kodiak-identity", &["kodiak-auth", "kodiak-listener", "kodiak-service"]),
+    ("kodiak-image", &["kodiak-listener", "kodiak-service"]),
     ("kodiak-volume", &["kodiak-fs", "kodiak-auth", "kodiak-blocks", "kodiak-service"]),
-    ("kodiak-host", &["kodiak-fs"]),
+    ("kodiak-host", &["kodiak-fs", "kodiak-listener"]),
     ("kodiak-network", &["kodiak-host", "kodiak-service"]),
     ("kodiak-tunnel", &["kodiak-blocks", "kodiak-host", "kodiak-sql"]),
     (
@@ -118,7 +118,10 @@ const ALLOWED: [(&str, &[&str]); 31] = [
         ],
     ),
     ("kodiak-features", &["kodiak-compute", "kodiak-node", "kodiak-tests"]),
-    ("kodiak-bench", &["kodiak-proxy", "kodiak-ring", "kodiak-storage-api", "kodiak-storage-node"]),
+    (
+        "kodiak-bench",
+        &["kodiak-listener", "kodiak-proxy", "kodiak-ring", "kodiak-storage-api", "kodiak-storage-node"],
+    ),
 ];
 
 #[test]

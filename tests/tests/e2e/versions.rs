@@ -8,7 +8,7 @@ use bytes::Bytes;
 use http::Method;
 use kodiak_tests::{Client, Store};
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 /// Writers at once, each with a container of its own.
 const WRITERS: u64 = 4;

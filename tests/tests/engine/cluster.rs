@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use kodiak_ring::{NewDevice, PlacementKey, RingBuilder};
 use kodiak_storage_api::{Begins, Clock, ErasureCode, Placement, Policy, PolicyIndex, Protection};
 use kodiak_storage_node::{DeviceSettings, Node, NodeSettings, OpenError};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::coordinator::Coordinator;

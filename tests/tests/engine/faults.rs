@@ -2,7 +2,7 @@
 
 use anyhow::{bail, ensure};
 use kodiak_storage_api::INLINE_MAX;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::mount::Mount;
 use crate::workload::Run;

@@ -1,7 +1,7 @@
 //! Moves of versions between the two policies of a layout. The model does not know of them.
 
 use kodiak_storage_api::PolicyIndex;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use crate::model::{Name, Register, Value};
@@ -41,7 +41,7 @@ impl Run {
     pub fn move_some(&mut self, count: usize) {
         let is_large = |register: &Register| matches!(&register.value, Value::Object(body) if body.len() > ERASURE_INLINE_MAX);
         let names = self.model.names(is_large);
-        for name in names.choose_multiple(&mut self.random, count).collect::<Vec<_>>() {
+        for name in names.sample(&mut self.random, count).collect::<Vec<_>>() {
             self.move_version(name);
         }
     }

@@ -9,7 +9,7 @@ use kodiak_storage_api::{BLOCK_SIZE, INLINE_MAX};
 use kodiak_tests::Answer;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::cluster::{Cluster, Layout};
 use crate::model::{Model, Name, Register, Value};

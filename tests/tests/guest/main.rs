@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kodiak_tests::{Client, Depth, Ledger, load};
 use machine::{Image, Machine, Syncs};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// Older names that are read again after each power loss; all are read at the end.
 const SAMPLE: usize = 30;

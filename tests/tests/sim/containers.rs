@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kodiak_proxy::store::{NewObject, Precondition, SharedStore, StoreError, Whose};
 use kodiak_storage_api::{Entry, ListQuery, ObjectPath, PolicyIndex};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::world::World;

@@ -11,7 +11,7 @@ use kodiak_proxy::store::{NewObject, Precondition, SharedStore, StoreError};
 use kodiak_storage_api::{Entry, ListQuery, ObjectPath, ObjectRecord, PolicyIndex};
 use kodiak_tests::{Event, Operation, Value, linearizable};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
 use crate::world::World;

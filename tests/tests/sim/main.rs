@@ -3,8 +3,6 @@
 //!
 //! `SIM_SEEDS=a..b` runs other seeds than those that CI does.
 
-#![expect(clippy::expect_used, reason = "what a test cannot go on without")]
-
 mod containers;
 mod damage;
 mod history;

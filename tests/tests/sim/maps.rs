@@ -10,7 +10,7 @@ use futures_util::TryStreamExt;
 use kodiak_proxy::store::{NewObject, Nodes, Placement, Precondition, StoreError};
 use kodiak_storage_api::remote::Gate;
 use kodiak_storage_api::{Begins, ListQuery, ObjectPath, PolicyIndex};
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

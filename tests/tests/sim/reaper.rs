@@ -11,7 +11,7 @@ use bytes::Bytes;
 use kodiak_proxy::store::{NewObject, Precondition, SharedStore, StoreError, Whose};
 use kodiak_storage_api::{ListQuery, ObjectPath, PolicyIndex};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
 use crate::world::World;

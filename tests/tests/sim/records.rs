@@ -8,7 +8,7 @@ use std::time::Duration;
 use kodiak_proxy::store::{SharedStore, StoreError};
 use kodiak_storage_api::{Directory, PolicyIndex};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
 use crate::world::World;

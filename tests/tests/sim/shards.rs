@@ -10,7 +10,7 @@ use kodiak_proxy::store::{NewObject, Precondition, SharedStore, StoreError, Whos
 use kodiak_storage_api::{DirectoryChange, DirectoryWrite, Entry, ListQuery, ObjectPath, PolicyIndex};
 use kodiak_tests::{Event, Operation, linearizable};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
 use crate::history::{misses, show};

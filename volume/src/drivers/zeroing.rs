@@ -45,7 +45,7 @@ impl Group {
             extents = self.wipe_free_extents(length, None).await?;
         } else {
             // Stripes and mirrors need space on several physical volumes.
-            for row in fields("vgs", "pv_name,pv_free", &self.name).await?.chunks_exact(2) {
+            for row in fields("vgs", "pv_name,pv_free", &self.name).await?.as_chunks::<2>().0 {
                 let length = length.min(number(&row[1])?);
                 if length > 0 {
                     extents.extend(self.wipe_free_extents(length, Some(&row[0])).await?);

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Record, Select, execute};
 use kodiak_service::{Error, Result, values};
-use rand::RngCore;
+use rand::Rng;
 use serde_json::{Value, json};
 
 use super::{Volumes, again, get};

@@ -3,7 +3,7 @@
 
 use kodiak_service::db::{Connection, Select};
 use kodiak_service::{Error, Result, values};
-use rand::RngCore;
+use rand::Rng;
 
 use super::Volumes;
 use super::volumes::Source;

@@ -170,7 +170,7 @@ pub async fn promised(db: &mut Connection) -> Result<BTreeMap<String, i64>> {
 mod tests {
     use kodiak_service::testing::on_each_database;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
     use crate::store::MIGRATIONS;

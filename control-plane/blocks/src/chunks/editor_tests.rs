@@ -13,7 +13,7 @@ use kodiak_sql::error::{Error, Result};
 use kodiak_sql::testing::{on_each_database, until};
 use kodiak_sql::values;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::tests::{CHUNK, open};
 use super::{Chunks, Editor, LEASE, Written, changes, release, resize, store};

@@ -28,7 +28,7 @@ struct Limited {
 #[async_trait]
 impl Objects for Limited {
     async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
-        let taken = self.puts_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+        let taken = self.puts_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1));
         taken.map_err(|_| Error::Full("in the object store"))?;
         self.inner.put(name, bytes).await
     }

@@ -179,7 +179,7 @@ fn s3(
     origin: Origin,
 ) -> std::result::Result<(Box<dyn ObjectStore>, Uploader), Box<dyn std::error::Error>> {
     // Whoever was first has installed the same.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = kodiak_listener::crypto_provider().install_default();
     let mut trust = Trust::new(settings.ca_file.as_deref())?;
     if origin == Origin::ExternalStore || settings.ca_file.is_none() {
         trust.add_system();

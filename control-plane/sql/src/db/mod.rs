@@ -185,7 +185,7 @@ impl Database {
             stamps: Default::default(),
         };
         let groups = group::Groups::start(writers.clone());
-        let file = Some(settings.file.clone()).filter(|_| kind == Kind::Sqlite);
+        let file = (kind == Kind::Sqlite).then(|| settings.file.clone());
         Ok(Database { groups, writers, url: settings.url.clone(), file })
     }
 

@@ -163,7 +163,7 @@ struct Checksum {
 
 impl Checksum {
     fn add(&mut self, bytes: &[u8]) {
-        for pair in bytes.chunks_exact(8) {
+        for pair in bytes.as_chunks::<8>().0 {
             let words = [word(pair, 0), word(pair, 4)];
             let [left, right] = if self.is_big_endian { words } else { words.map(u32::swap_bytes) };
             self.sums[0] = self.sums[0].wrapping_add(left).wrapping_add(self.sums[1]);

@@ -198,7 +198,7 @@ async fn replace_tags(
     if !appends && !images.items(&found.id, Some(Kind::Tag)).await?.is_empty() {
         found.check_unprotected()?;
     }
-    let made = images.add_items(&found.id, tags, Some(Kind::Tag).filter(|_| !appends)).await?;
+    let made = images.add_items(&found.id, tags, (!appends).then_some(Kind::Tag)).await?;
     let made: Vec<Value> = made.iter().map(|tag| json!({ "name": tag.name })).collect();
     Ok((StatusCode::CREATED, Json(json!({ "tags": made }))))
 }

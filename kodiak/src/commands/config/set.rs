@@ -37,7 +37,7 @@ impl SetWithFiles {
             "only one value can come from standard input. Use --file for several"
         );
 
-        for pair in pairs.chunks_exact_mut(2) {
+        for pair in pairs.as_chunks_mut::<2>().0 {
             if keys::holds_file(&keys::parse(&pair[0])?) {
                 pair[1] = read(Path::new(&pair[1]))?;
             } else if pair[1] == STDIN {

@@ -79,7 +79,7 @@ impl Fixture {
 #[cfg(test)]
 pub(super) fn content(seed: u64, len: usize) -> bytes::Bytes {
     use rand::rngs::StdRng;
-    use rand::{RngCore, SeedableRng};
+    use rand::{Rng, SeedableRng};
 
     let mut bytes = vec![0; len];
     StdRng::seed_from_u64(seed).fill_bytes(&mut bytes);

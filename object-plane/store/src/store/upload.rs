@@ -12,7 +12,7 @@ use kodiak_storage_api::fair::Flow;
 use kodiak_storage_api::{
     BLOCK_SIZE, BlockKey, DataId, Extent, INLINE_MAX, Layout, ObjectPath, ObjectRecord, PolicyIndex,
 };
-use rand::RngCore;
+use rand::Rng;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};

@@ -21,7 +21,7 @@ impl Writer {
     /// Shows the group in the index, then in the listings, then to those who wait. Returns whether the index took it.
     pub(super) fn apply(&mut self, mut guards: Guards<'_>) -> bool {
         let mut batch = WriteBatch::default();
-        let items: Vec<Item> = self.group.items.drain(..).collect();
+        let items: Vec<Item> = std::mem::take(&mut self.group.items);
         let mut errors: Vec<Option<NodeError>> = Vec::with_capacity(items.len());
         for item in &items {
             errors.push(prepare(&self.shared, item, &mut batch).err());

@@ -15,7 +15,7 @@ use anyhow::{Context, Error, Result, anyhow, ensure};
 use futures_util::future::try_join_all;
 use kodiak_tests::workload::{BUCKETS, Bucket, ERASURE_POLICY, Mover, Report, Round, Session, Size};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 
 use network::Network;

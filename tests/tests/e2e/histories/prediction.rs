@@ -8,7 +8,7 @@ use futures_util::future::try_join_all;
 use http::Method;
 use kodiak_tests::Client;
 use kodiak_tests::workload::ERASURE_POLICY;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rustix::process::Signal;
 use serde_json::Value;

@@ -12,7 +12,7 @@ use kodiak_proxy::store::{Mode, NewObject, PARTS, Precondition, SharedStore, Sta
 use kodiak_storage_api::{Extent, Layout, ObjectPath, ObjectRecord, Timestamp};
 use kodiak_tests::{Event, Operation, Value, linearizable};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
 use super::{MAX_UPLOAD, POLICY};

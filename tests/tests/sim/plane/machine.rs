@@ -9,7 +9,7 @@ use kodiak_storage_api::jobs::{JobKind, Jobs, LocalDevice, Pace};
 use kodiak_storage_api::{BucketSet, DeviceIndex, Map, Replica};
 use kodiak_storage_node::repair::heal::{Healer, PAGE, Slice, scan};
 use kodiak_storage_node::repair::replicator::{self, PassJobs};
-use rand::Rng;
+use rand::RngExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -119,7 +119,7 @@ impl Process {
     async fn repair(self, jobs: Arc<Jobs>) {
         let (pass, tombstones) = (PassJobs::of(&jobs, "d1", RATE), jobs.job(JobKind::Tombstones, "d1", RATE));
         let pace = Arc::new(Pace::new(RATE));
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             sleep(REPAIR).await;
             let (map, clock) = (self.store.current_map(), self.store.shared_clock());
             let turn = Some(clock.wall_micros() / TURN.as_micros() as u64);

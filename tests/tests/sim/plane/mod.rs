@@ -20,7 +20,7 @@ use std::time::Duration;
 use kodiak_cluster::ClusterMap;
 use kodiak_storage_api::{PolicyIndex, Protection};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

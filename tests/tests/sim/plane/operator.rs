@@ -14,7 +14,7 @@ use kodiak_cluster::{
 };
 use kodiak_ring::{PlacementKey, Ring, RingBuilder};
 use kodiak_storage_api::{Placement, Protection};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::Plane;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kodiak_storage_api::memory::{Faults, MemoryNode};
 use kodiak_storage_api::{Clock, DeviceIndex, NodeError};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// The numbers of a node and of a device in it.

@@ -16,7 +16,7 @@ use kodiak_storage_api::{
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::plane::operator;
 use host::{Conditions, Disk, Host};
@@ -178,7 +178,7 @@ async fn every_tolerated_set_of_failures_leaves_acknowledged_writes_readable() {
     for seed in seeds(16) {
         let mut random = StdRng::seed_from_u64(seed);
         let (devices, code) = random_layout(&mut random);
-        let mut cluster = Cluster::new(&devices, code, random.clone());
+        let mut cluster = Cluster::new(&devices, code, random.fork());
         let tolerance = cluster.placement.tolerance(&cluster.placement.objects[1]);
         assert_eq!(tolerance.disks, (code.record_replicas() - 1) / 2, "{code} on {devices:?}");
         let nodes = cluster.disks_by_node();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kodiak_sql::error::{Error, Result};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::objects::Objects;
 use crate::testing::MemoryObjects;

@@ -11,7 +11,7 @@ use kodiak_sql::error::{Error, Result};
 use kodiak_sql::testing::on_each_database;
 use kodiak_sql::values;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tempfile::{TempDir, tempdir};
 
 use super::faulty::Faulty;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use rand::RngCore;
+use rand::Rng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use ring::hmac;
 use zeroize::Zeroizing;

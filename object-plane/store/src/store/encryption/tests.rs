@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use kodiak_storage_api::{BLOCK_SIZE, DataId, Layout, ObjectPath};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::chunks::{CONTENT, Encryptor, content_len, stored_len};
 use super::*;

@@ -187,7 +187,7 @@ impl Change {
     /// A delete has created this marker.
     pub(super) fn marked(&self, marker: VersionId) -> Outcome {
         let event = self.action.events().last().copied().unwrap_or_default().to_owned();
-        Outcome { event, ..self.outcome(marker.0, Some(marker).filter(|_| !self.is_suspended)) }
+        Outcome { event, ..self.outcome(marker.0, (!self.is_suspended).then_some(marker)) }
     }
 
     pub(super) fn edited(

@@ -10,7 +10,7 @@ use kodiak_storage_api::{
     DeviceIndex, DirectoryChange, DirectoryKey, DirectoryWrite, Row, RowDurability, StorageNode,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::store::fixture::{Fixture, POLICY};

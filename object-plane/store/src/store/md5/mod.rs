@@ -86,7 +86,7 @@ impl Md5Stream {
         last.extend_from_slice(&self.length.wrapping_mul(8).to_le_bytes());
         md5_simd::hazmat::compress_blocks(&mut self.state, &last);
         let mut digest = [0; 16];
-        for (bytes, word) in digest.chunks_exact_mut(4).zip(self.state) {
+        for (bytes, word) in digest.as_chunks_mut::<4>().0.iter_mut().zip(self.state) {
             bytes.copy_from_slice(&word.to_le_bytes());
         }
         digest

@@ -88,7 +88,7 @@ impl Register<'_> {
             }
             known.extend(round.full.iter().map(|index| self.replicas[*index].clone()));
         }
-        writes_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
+        writes_left.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// The replicas that were full recently, if the others are no majority. Otherwise none.

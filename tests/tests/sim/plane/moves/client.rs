@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http::Request;
 use kodiak_tests::Answer;
 use kodiak_tests::workload::{Api, Lost, Transport};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use crate::plane::histories::Cluster;

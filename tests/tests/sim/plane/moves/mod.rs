@@ -19,7 +19,7 @@ use kodiak_cluster::change::RecordCount;
 use kodiak_storage_api::{ObjectPath, PolicyIndex, Protection};
 use kodiak_tests::scaled;
 use kodiak_tests::workload::{Api, ERASURE_POLICY, Mover, REPLICATED_POLICY, Session, Transport};
-use rand::Rng;
+use rand::RngExt;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 

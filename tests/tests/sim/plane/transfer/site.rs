@@ -9,7 +9,7 @@ use http::Request;
 use kodiak_cluster::ClusterMap;
 use kodiak_tests::Answer;
 use kodiak_tests::workload::{Api, Transport};
-use rand::Rng;
+use rand::RngExt;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

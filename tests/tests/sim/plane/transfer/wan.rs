@@ -13,7 +13,7 @@ use kodiak_auth::Secret;
 use kodiak_proxy::http::{ResponseBody, full};
 use kodiak_proxy::s3::{Remote, Transport};
 use kodiak_tests::workload::{Api, Transport as _};
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::site::{Site, text};
