@@ -19,7 +19,7 @@ RECORDED = Path(__file__).with_name("counts.json")
 REQUESTS = 300
 SAMPLES = 50
 TOLERANCE = 0.04
-WORKER = "kodiak_store::store::workers::Worker::"
+WORKER = "<kodiak_store::store::workers::Worker>::"
 HANDLER = "<kodiak_proxy::s3::S3Front as kodiak_proxy::http::Front>::handle"
 ALLOCATION = re.compile(r"^cfn=(?:malloc|calloc|realloc|\S*__rust_(?:alloc|alloc_zeroed|realloc))\ncalls=(\d+)", re.M)
 # With PR_GET_AUXV, rustix would find the vDSO, which Valgrind has unmapped.

@@ -8,6 +8,10 @@ use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use time::macros::format_description;
 
+/// The first and last microsecond of the years that have four digits.
+const FIRST_WRITTEN: i64 = -62_167_219_200_000_000;
+const LAST_WRITTEN: i64 = 253_402_300_799_999_999;
+
 static SOURCE: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>> = OnceLock::new();
 
 /// Replaces the system clock for this process with a source of microseconds since 1970. Only the first call counts.
@@ -49,7 +53,9 @@ impl std::fmt::Display for Timestamp {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let format =
             format_description!("[year]-[month]-[day]T[hour]:[minute]:[second].[subsecond digits:6]Z");
-        let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.0) * 1000);
+        // A very long lifetime in the settings must not make `to_string` panic.
+        let micros = self.0.clamp(FIRST_WRITTEN, LAST_WRITTEN);
+        let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(micros) * 1000);
         f.write_str(&time.ok().and_then(|time| time.format(format).ok()).ok_or(std::fmt::Error)?)
     }
 }
@@ -89,5 +95,11 @@ mod tests {
         assert_eq!("2026-12-17T05:54:35.000123".parse::<Timestamp>().unwrap(), time);
         assert_eq!("2026-12-17T06:54:35.000123+01:00".parse::<Timestamp>().unwrap(), time);
         assert!("yesterday".parse::<Timestamp>().is_err());
+    }
+
+    #[test]
+    fn a_time_beyond_the_calendar_is_written_as_its_end() {
+        assert_eq!(Timestamp(0).after(Duration::MAX).to_string(), "9999-12-31T23:59:59.999999Z");
+        assert_eq!(Timestamp(0).before(Duration::MAX).to_string(), "0000-01-01T00:00:00.000000Z");
     }
 }
