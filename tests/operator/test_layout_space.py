@@ -178,11 +178,14 @@ def test_writes_that_two_remaining_replicas_have_missed_are_never_reported_absen
     missed = {}
 
     def write_some():
-        for number in range(60):
+        # Each store places the names differently, and about a third of them cannot be written.
+        for number in range(120):
             content = random.Random(number).randbytes(200_000)
             if f"/kept/new{number}" not in missed and swift.send("PUT", f"/kept/new{number}", data=content).ok:
                 missed[f"/kept/new{number}"] = content
-        return len(missed) >= 40
+            if len(missed) == 45:
+                return True
+        return False
 
     wait_until("enough writes are acknowledged", write_some)
     # Repair must not hide the differences once the space returns.

@@ -271,7 +271,9 @@ def test_a_hung_node_delays_a_profile_and_a_local_command_only_briefly(new_clust
 def slow_store(new_node):
     """A node from which a device cannot be removed in less than a minute."""
     port = ReservedPort()
-    node = new_node().up("--services", "none", "--devices", 2, "--replicas", 1, "--listen", port.address)
+    # Otherwise the metrics would use a port beside this one, which is not reserved.
+    ports = ("--listen", port.address, "--metrics", "127.0.0.1:0")
+    node = new_node().up("--services", "none", "--devices", 2, "--replicas", 1, *ports)
     node.s3().create_bucket(Bucket="data")
     for number in range(60):
         node.s3().put_object(Bucket="data", Key=str(number), Body=os.urandom(200 << 10))

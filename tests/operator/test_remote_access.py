@@ -115,12 +115,12 @@ def test_a_replica_opens_nothing_that_either_site_has_closed(near, far):
     near.replicate()
     near.put("open", ACL="public-read")
     near.catch_up()
+    assert public_keys(far) == ["open"]
     near.s3.put_public_access_block(**B, PublicAccessBlockConfiguration={"IgnorePublicAcls": True})
     near.put("ignored", ACL="public-read")
     near.catch_up()
-    assert public_keys(far) == ["open"]
-    assert '"open"' in near.fails("replication verify data")
-    near.run("replication verify data --repair")
+    assert public_keys(far) == []
+    near.run("replication verify data")
 
     near.s3.delete_public_access_block(**B)
     far.s3.put_public_access_block(**B, PublicAccessBlockConfiguration={"BlockPublicAcls": True})
