@@ -92,6 +92,9 @@ class Syntax:
         match variant(value):
             case "resolved_path", it:
                 return self.path(it)
+            case "primitive", "never":
+                # The two are one type, and rustdoc shows either name.
+                return "Infallible"
             case "generic" | "primitive", it:
                 return it
             case "borrowed_ref", it:

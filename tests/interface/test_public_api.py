@@ -31,6 +31,7 @@ COMPATIBLE = {
     "new items": ("pub struct S;", "#[derive(Debug)] pub struct S; impl S { pub fn f() {} } pub fn g() {}"),
     "parameter name": ("pub fn f(_a: u8) {}", "pub const fn f(_b: u8) {}"),
     "moved": ("pub struct S; pub fn f(_: S) {}", "mod m { pub struct S; } pub use m::*; pub fn f(_: S) {}"),
+    "never type": ("pub fn f(_: std::convert::Infallible) {}", "pub fn f(_: !) {}"),
     "private field": ("pub struct S { a: u8 }", "pub struct S { a: u8, pub b: u8 }"),
     "open struct": ("#[non_exhaustive] pub struct S {}", "#[non_exhaustive] pub struct S { pub a: u8 }"),
     "open enum": ("#[non_exhaustive] pub enum E { A }", "#[non_exhaustive] pub enum E { A, B }"),
