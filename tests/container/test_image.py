@@ -41,7 +41,7 @@ def test_data_outlives_a_killed_container_and_new_keys(podman):
 
 def test_another_container_administers_it_with_only_a_profile(podman):
     def laptop(*arguments):
-        options = ["--rm", "--network=host", "--volume=laptop:/data", "--env=KODIAK_CLIENT_PROFILE=/data/cloud.toml"]
+        options = ["--rm", "--volume=laptop:/data", "--env=KODIAK_CLIENT_PROFILE=/data/cloud.toml"]
         podman.create("laptop", *options, arguments=arguments)
         return podman("start", "--attach", "laptop").stdout
 
