@@ -1,25 +1,32 @@
 //! Fits the memory budgets and the allocator to the machine and the cgroup's limit.
 
-use std::ffi::c_long;
+use std::ffi::{c_int, c_long};
 use std::path::Path;
 
 use bytesize::ByteSize;
 use kodiak_storage_api::budget;
 use kodiak_storage_node::NodeSettings;
 
+/// `mi_option_purge_delay`, which the crate of mimalloc does not export.
+const PURGE_DELAY: c_int = 15;
 /// With mimalloc's default of a second, freed memory adds about 200 MiB to a burst of uploads.
 const PURGE_AFTER_MS: c_long = 100;
 /// Below this limit, partly used huge pages would take too much of it.
 const HUGE_PAGES_FROM: u64 = 1 << 30;
-/// Without huge pages, mimalloc need not wait until 2 MiB in a row are free before it returns them.
-const SMALLEST_PURGE_KIB: c_long = 64;
 /// With less, RocksDB flushes memtables that are nearly empty.
 const BUFFERS_PER_DEVICE: usize = 16 << 20;
+
+#[expect(unsafe_code, reason = "mimalloc's options have no safe interface")]
+unsafe extern "C" {
+    safe fn mi_option_set(option: c_int, value: c_long);
+    #[cfg(test)]
+    safe fn mi_option_get(option: c_int) -> c_long;
+}
 
 /// Call it before the store is opened.
 pub fn fit(devices: usize) {
     if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
-        mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, PURGE_AFTER_MS);
+        mi_option_set(PURGE_DELAY, PURGE_AFTER_MS);
     }
     let Some(limit) = own_limit() else { return };
     budget::set_limit(limit);
@@ -28,7 +35,6 @@ pub fn fit(devices: usize) {
     budget::set_growth(factor);
     if limit < HUGE_PAGES_FROM {
         disable_huge_pages();
-        mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_min_size, SMALLEST_PURGE_KIB);
     }
     if limit < budget::MINIMUM {
         tracing::warn!(
@@ -159,5 +165,10 @@ mod tests {
             limit_with("4:memory:/docker/1\n0::/\n", &[("memory/memory.limit_in_bytes", "400\n")]),
             Some(400)
         );
+    }
+
+    #[test]
+    fn the_option_number_is_that_of_the_purge_delay() {
+        assert_eq!(mi_option_get(PURGE_DELAY), 1000);
     }
 }
