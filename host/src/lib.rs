@@ -28,7 +28,8 @@ pub mod openflow;
 mod ovn_version;
 mod ports;
 mod prerequisites;
-mod process;
+#[doc(hidden)]
+pub mod process;
 mod ra_guard;
 mod sandbox;
 mod settings;

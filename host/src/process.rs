@@ -15,7 +15,7 @@ use crate::error::{Context, Error, Result};
 
 /// Shell code with which a process writes its own record to the file `$0`. A daemon therefore has a record even if
 /// Kodiak is killed while starting it.
-pub(crate) const WRITE_RECORD: &str =
+pub const WRITE_RECORD: &str =
     r#"cat /proc/$$/stat /proc/sys/kernel/random/boot_id > "$0.new" && mv "$0.new" "$0""#;
 pub(crate) const POLL: Duration = Duration::from_millis(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
@@ -35,7 +35,8 @@ pub fn process_start_time(pid: u32) -> io::Result<Option<u64>> {
 
 /// One process. Unlike a bare pid, this never refers to a later process with the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Process {
+pub struct Process {
+    /// The process ID.
     pub pid: i32,
     /// In clock ticks since boot.
     start_time: u64,
@@ -65,11 +66,13 @@ impl Process {
         (!exited).then_some(Process { pid, start_time })
     }
 
+    /// Whether it still runs.
     pub fn is_alive(self) -> bool {
         Process::find(self.pid) == Some(self)
     }
 
-    fn signal(self, signal: Signal) {
+    /// Does nothing if the process has exited.
+    pub fn signal(self, signal: Signal) {
         // The descriptor pins the process, so the pid cannot be reused between the check and the signal.
         if let Some(pid) = Pid::from_raw(self.pid)
             && let Ok(descriptor) = pidfd_open(pid, PidfdFlags::empty())
@@ -82,7 +85,7 @@ impl Process {
 }
 
 /// Sends SIGTERM, then SIGKILL, and waits for all the processes to exit.
-pub(crate) async fn terminate(processes: &[Process]) -> Result<()> {
+pub async fn terminate(processes: &[Process]) -> Result<()> {
     let survivor = || processes.iter().find(|process| process.is_alive());
     for signal in [Signal::TERM, Signal::KILL] {
         processes.iter().for_each(|process| process.signal(signal));
@@ -97,21 +100,21 @@ pub(crate) async fn terminate(processes: &[Process]) -> Result<()> {
 }
 
 /// The caller's `PATH` plus the `sbin` folders, which ordinary users often lack.
-pub(crate) fn search_path() -> OsString {
+pub fn search_path() -> OsString {
     let mut path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/local/bin:/usr/bin:/bin".into());
     path.push(":/usr/local/sbin:/usr/sbin:/sbin");
     path
 }
 
 /// A command that inherits none of Kodiak's environment, which may hold secrets.
-pub(crate) fn command(program: &str) -> Command {
+pub fn command(program: &str) -> Command {
     let mut command = Command::new(program);
     command.env_clear().env("PATH", search_path()).current_dir("/").stdin(Stdio::null());
     command
 }
 
 /// Runs a command to its end and returns its output. `name` identifies it in errors.
-pub(crate) async fn run(name: &str, command: &mut Command) -> Result<String> {
+pub async fn run(name: &str, command: &mut Command) -> Result<String> {
     let output = tokio::time::timeout(COMMAND_TIMEOUT, command.kill_on_drop(true).output())
         .await
         .map_err(|_| Error::program(name, format!("timed out after {COMMAND_TIMEOUT:?}")))?

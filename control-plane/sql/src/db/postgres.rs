@@ -26,11 +26,13 @@ use crate::values;
 
 /// The pause between two attempts to connect.
 const RETRY: Duration = Duration::from_millis(250);
+const CAN_COMMIT: &str = "SELECT 1 AS one WHERE current_setting('synchronous_standby_names') = ''
+    OR EXISTS (SELECT 1 FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum'))";
 
 /// The servers of one URL, and the pool for the current one.
 #[derive(Debug)]
 pub(super) struct Postgres {
-    servers: Vec<Server>,
+    url: Secret,
     connections: u32,
     state: watch::Sender<State>,
     reconnects: AtomicU64,
@@ -60,8 +62,7 @@ impl Postgres {
     /// Connects. Transient errors are retried for [`WAIT`].
     pub(super) async fn open(url: &str, connections: u32) -> Result<Arc<Postgres>, sqlx::Error> {
         let (state, deadline) = (watch::Sender::new(State::Closed), Instant::now() + WAIT);
-        let postgres =
-            Postgres { servers: url::servers(url)?, connections, state, reconnects: AtomicU64::new(0) };
+        let postgres = Postgres { url: Secret::new(url), connections, state, reconnects: AtomicU64::new(0) };
         let pool = loop {
             match postgres.find_server(0).await {
                 Err(error) if failure::is_transient(&error) && Instant::now() < deadline => {
@@ -156,13 +157,23 @@ impl Postgres {
 
     /// A pool for the first usable server, counting from `first`. All servers are tried at the same time.
     async fn find_server(&self, first: usize) -> Result<Pool, sqlx::Error> {
-        let count = self.servers.len();
-        let mut probes = stream::iter(first..first + count)
-            .map(|index| async move { (index % count, probe(&self.servers[index % count], count > 1).await) })
-            .buffered(count);
+        let servers = &url::current_servers(self.url.expose())?;
+        let count = servers.len();
+        let indexes = stream::iter(first..first + count).map(|index| index % count);
+        let mut probes = if url::is_managed(self.url.expose()) {
+            // At most one server passes this probe, so a dead one need not be waited for.
+            let probes = indexes.map(|index| async move { (index, probe_managed(&servers[index]).await) });
+            probes.buffer_unordered(count).boxed()
+        } else {
+            let need = if count > 1 { Need::Writes } else { Need::Sessions };
+            indexes
+                .map(move |index| async move { (index, probe(&servers[index], need).await) })
+                .buffered(count)
+                .boxed()
+        };
         let (mut causes, mut is_transient) = (Vec::new(), false);
         while let Some((index, probed)) = probes.next().await {
-            let server = &self.servers[index];
+            let server = &servers[index];
             let Err(error) = probed else { return Ok(Pool::new(server, index, self.connections)) };
             is_transient |= failure::is_transient(&error);
             causes.push(match failure::explain_pooler(error) {
@@ -222,19 +233,45 @@ async fn reconnect(postgres: Weak<Postgres>, last: usize) {
     }
 }
 
+/// What a server must accept to be chosen.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Sessions,
+    Writes,
+    /// A primary that has been replaced can still look writable, but no standby confirms its commits.
+    ConfirmedWrites,
+}
+
+/// Repeats the probe while that of a dead server may be waiting, so that a promotion is noticed sooner.
+async fn probe_managed(server: &Server) -> Result<(), sqlx::Error> {
+    let deadline = Instant::now() + PING;
+    loop {
+        let probed = timeout_at(deadline + PING, probe(server, Need::ConfirmedWrites)).await;
+        match probed.unwrap_or_else(|_| Err(failure::timed_out())) {
+            Err(_) if Instant::now() < deadline => sleep(2 * RETRY).await,
+            probed => return probed,
+        }
+    }
+}
+
 /// Checks that a server accepts Kodiak's sessions.
-async fn probe(server: &Server, must_be_writable: bool) -> Result<(), sqlx::Error> {
+async fn probe(server: &Server, need: Need) -> Result<(), sqlx::Error> {
     let probe = async {
         let mut connection = server.options.connect().await?;
         configure(&mut connection).await?;
         // A prepared statement, so that a pooler that shares sessions fails at start-up rather than under load.
         let sql = "SELECT 1 AS one WHERE current_setting('transaction_read_only') = $1";
         let is_writable = row(&mut connection, sql, values!["off"]).await?.is_some();
+        let lacks_standby =
+            need == Need::ConfirmedWrites && row(&mut connection, CAN_COMMIT, values![]).await?.is_none();
         connection.close().await?;
-        match is_writable || !must_be_writable {
-            true => Ok(()),
-            false => Err(failure::unreachable("the server is read-only".to_owned())),
+        if !is_writable && need != Need::Sessions {
+            return Err(failure::unreachable("the server is read-only".to_owned()));
         }
+        if lacks_standby {
+            return Err(failure::unreachable("the server has no synchronous standby".to_owned()));
+        }
+        Ok(())
     };
     match timeout(CONNECT, probe).await {
         // A stopped server removes its socket.

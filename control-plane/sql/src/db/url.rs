@@ -1,11 +1,16 @@
 //! PostgreSQL URLs. sqlx accepts one host per URL, so a list of hosts becomes one [`Server`] for each.
 
 use std::fmt;
+use std::path::Path;
 
 use sqlx::ConnectOptions;
 use sqlx::any::AnyConnectOptions;
 use sqlx::postgres::PgConnectOptions;
 
+use super::failure;
+
+/// Starts the URL of a database that Kodiak runs. The rest is a folder, whose file `url` lists the current servers.
+const MANAGED: &str = "managed:";
 const FORMAT: &str = "postgres://USER:PASSWORD@HOST[:PORT][,HOST[:PORT]...]/DATABASE";
 
 /// One host of the URL. It is displayed without credentials.
@@ -49,11 +54,30 @@ impl fmt::Debug for Server {
 
 /// Checks the syntax of a PostgreSQL URL without connecting. The error does not contain the password.
 pub fn check_url(url: &str) -> Result<(), sqlx::Error> {
-    servers(url).map(drop)
+    if is_managed(url) { Ok(()) } else { servers(url).map(drop) }
+}
+
+pub(super) fn is_managed(url: &str) -> bool {
+    url.starts_with(MANAGED)
+}
+
+/// Like [`servers`], but follows the changes of a managed database's members.
+pub(super) fn current_servers(url: &str) -> Result<Vec<Server>, sqlx::Error> {
+    let Some(folder) = url.strip_prefix(MANAGED) else { return servers(url) };
+    let file = Path::new(folder).join("url");
+    let unknown = |cause: String| {
+        failure::unreachable(format!(
+            "the database's members are not known yet ({}: {cause})",
+            file.display()
+        ))
+    };
+    // The node rewrites a missing or damaged file.
+    let listed = std::fs::read_to_string(&file).map_err(|error| unknown(error.to_string()))?;
+    servers(&listed).map_err(|error| unknown(error.to_string()))
 }
 
 /// The servers of a URL, in its order. There is at least one.
-pub(super) fn servers(url: &str) -> Result<Vec<Server>, sqlx::Error> {
+fn servers(url: &str) -> Result<Vec<Server>, sqlx::Error> {
     let is_postgres = |scheme: &str| ["postgres", "postgresql"].contains(&&*scheme.to_ascii_lowercase());
     let Some((_, rest)) = url.trim().split_once("://").filter(|(scheme, _)| is_postgres(scheme)) else {
         return Err(invalid(&format!("it must have the form {FORMAT}")));
@@ -111,6 +135,20 @@ mod tests {
             ["one:1", "[::1]:2"].map(|host| format!("postgres://me:a,b%40c@{host}/cloud?sslmode=require"));
         assert_eq!(urls, expected);
         assert!(servers("postgres://me@localhost?host=/run/postgresql").unwrap()[0].is_unix_socket());
+    }
+
+    #[test]
+    fn a_managed_url_follows_its_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("managed:{}", folder.path().display());
+        assert!(check_url(&url).is_ok());
+        assert!(failure::is_transient(&current_servers(&url).unwrap_err()));
+
+        for hosts in ["one:1", "one:1,two:2"] {
+            std::fs::write(folder.path().join("url"), format!("postgres://me@{hosts}/cloud\n")).unwrap();
+            let found: Vec<String> = current_servers(&url).unwrap().iter().map(Server::to_string).collect();
+            assert_eq!(found.join(","), hosts);
+        }
     }
 
     #[test]
