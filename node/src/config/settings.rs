@@ -1,7 +1,7 @@
 //! The configuration file.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -185,6 +185,9 @@ pub struct ClusterSettings {
     /// Where a member serves the other ones: an address that they can reach. Port 0 picks a free one the first time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<SocketAddr>,
+    /// The shared address: an unused address of the nodes' LAN, on which one ready node at a time serves clients.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<Ipv4Addr>,
     /// `HOST:PORT` of other members by name, used instead of their addresses in the cluster map. Only a host name falls
     /// back to the map.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

@@ -124,6 +124,7 @@ pub fn create(data: &Path, shape: &Shape) -> Result<Option<String>> {
         catch_up_timeout: None,
         folder: None,
         listen: None,
+        address: None,
     };
 
     let mut settings = settings(cluster, devices, (shape.listen, shape.metrics), vec![administrator()]);

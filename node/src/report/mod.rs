@@ -3,6 +3,7 @@
 mod checkpoint;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use kodiak_storage_api::Tree;
 use serde::{Deserialize, Serialize};
@@ -60,6 +61,8 @@ pub struct Report {
     pub lacks_proxy: bool,
     /// Whether orphaned blocks wait for the operator. `None` up to release 0.4.0, which checks no blocks for other members.
     pub holds_blocks: Option<bool>,
+    /// `None` without `cluster.address`.
+    pub address: Option<AddressState>,
 }
 
 impl Report {
@@ -78,6 +81,16 @@ impl Report {
     pub fn failure(&self, device: &str) -> &str {
         self.failures.get(device).map_or("see the node's log", String::as_str)
     }
+}
+
+/// A node's part in serving the shared address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddressState {
+    pub ip: Ipv4Addr,
+    /// The address is on one of this node's interfaces.
+    pub is_holder: bool,
+    /// Why this node could not take the address now, as a clause without a full stop.
+    pub obstacle: Option<String>,
 }
 
 /// The result of the last search for lost objects. A search covers the whole cluster.

@@ -184,6 +184,7 @@ impl NewMachine {
             catch_up_timeout: None,
             folder: Some(FOLDER.into()),
             listen: Some(self.cluster_listen),
+            address: None,
         };
         Settings {
             index: self.index.clone(),
