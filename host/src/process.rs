@@ -15,7 +15,7 @@ use crate::error::{Context, Error, Result};
 
 /// Shell code with which a process writes its own record to the file `$0`. A daemon therefore has a record even if
 /// Kodiak is killed while starting it.
-pub const WRITE_RECORD: &str =
+pub(crate) const WRITE_RECORD: &str =
     r#"cat /proc/$$/stat /proc/sys/kernel/random/boot_id > "$0.new" && mv "$0.new" "$0""#;
 pub(crate) const POLL: Duration = Duration::from_millis(10);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
