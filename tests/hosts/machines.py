@@ -1,21 +1,17 @@
-"""The three machines of docs/high-availability.md. Each runs etcd, Patroni, PostgreSQL, Kodiak and guests."""
+"""Three machines with an external database. Each runs etcd, Patroni, PostgreSQL, Kodiak and guests."""
 
 import json
 import re
 import shutil
 import subprocess
-import textwrap
-import tomllib
-from pathlib import Path
-from string import Template
 
-import requests
 from datacenter import NETWORK, Datacenter, Host, configure, listeners, sh
+from failover import patroni
 from harness import KODIAK, kill, until
 
-CHECKOUT = Path(__file__).parents[2]
-ADDRESSES = {f"IP{number}": f"{NETWORK}.{10 + number}" for number in (1, 2, 3)}
-DATABASE = f"postgres://postgres:secret@{','.join(f'{it}:5432' for it in ADDRESSES.values())}/postgres"
+ADDRESSES = [f"{NETWORK}.{10 + number}" for number in (1, 2, 3)]
+DATABASE = patroni.database_url(ADDRESSES)
+COMPUTE_ROLES = ["api", "scheduler", "conductor", "consoleauth", "cert", "compute"]
 
 
 class Machine(Host):
@@ -26,11 +22,8 @@ class Machine(Host):
         self.system, self.children = folder / f"{self.name}-system", []
         (self.system / "postgresql").mkdir(parents=True)
         shutil.chown(self.system / "postgresql", "postgres")
-        version = max(int(it.name) for it in Path("/usr/lib/postgresql").iterdir())
-        variables = ADDRESSES | {"NAME": self.name, "IP": self.address, "PASSWORD": "secret", "PG": version}
-        for file in (CHECKOUT / "packaging/ha").iterdir():
-            text = Template(file.read_text()).substitute(variables)
-            (self.system / file.name).with_suffix(".conf").write_text(text.replace("/var/lib", str(self.system)))
+        config = patroni.patroni_config(self.name, self.address, ADDRESSES, self.system / "postgresql/kodiak")
+        (self.system / "patroni.yml").write_text(config)
 
     def power_on(self):
         unshare = ["nsenter", f"--net=/run/netns/{self.name}", "unshare", "--pid", "--fork", "--mount-proc"]
@@ -44,8 +37,8 @@ class Machine(Host):
             other.mkdir(mode=0o700, exist_ok=True)
             sh(*self.enter, "mount", "-t", "tmpfs", "hidden", other)
         self.set_link("up")
-        self.spawn("etcd", "sh", "-ac", '. "$0"; exec etcd', self.system / "etcd.conf")
-        self.spawn("patroni", "runuser", "-u", "postgres", "patroni", self.system / "patroni.conf")
+        self.spawn("etcd", *patroni.etcd_command(self.address, ADDRESSES, self.system / "etcd"))
+        self.spawn("patroni", "runuser", "-u", "postgres", "patroni", self.system / "patroni.yml")
 
     def power_off(self):
         self.set_link("down")
@@ -65,12 +58,14 @@ class Machine(Host):
         super().up()
         self.spawn("lan", KODIAK, "lan", "serve", "eth0", "--data", self.data)
 
-    def follow_the_manual(self):
+    def enable_guests(self):
         self.kodiak("enable", "network", "compute")
-        [keys] = re.findall(r"(?s)```toml\n(.*?)```", (CHECKOUT / "docs/high-availability.md").read_text())
-        for section, text in re.findall(r"\[([\w.]+)\]\n(.*)", textwrap.dedent(keys)):
-            configure(self.data / "kodiak.toml", section, **tomllib.loads(text.replace("192.168.1.11", self.address)))
-        configure(self.data / "kodiak.toml", "compute.hypervisor", driver="qemu")
+        config = self.data / "kodiak.toml"
+        configure(config, "cluster", ovn_failover=True)
+        configure(config, "compute", roles=COMPUTE_ROLES)
+        configure(config, "compute.hypervisor", driver="qemu")
+        configure(config, "compute.hosts", listen=f"{self.address}:8775")
+        configure(config, "host", tunnel_address=self.address)
         super().up()
         self.kodiak("lan", "enable", "eth0", f"{NETWORK}.200-{NETWORK}.209")
         self.spawn("lan", KODIAK, "lan", "serve", "eth0", "--data", self.data)
@@ -91,11 +86,7 @@ class Machine(Host):
         sh(*self.enter, "nft", "delete table ip outage")
 
     def database_is(self, role):
-        """`role` is one of Patroni's health checks, such as `primary`."""
-        try:
-            return requests.get(f"http://{self.address}:8008/{role}", timeout=5).ok
-        except requests.RequestException:
-            return False
+        return patroni.has_role(self.address, role)
 
     def close(self):
         self.power_off()
@@ -123,7 +114,7 @@ class ThreeMachines(Datacenter):
             else:
                 token = re.findall(r"kodiak1-[\w-]{20,}", first.kodiak("cluster", "token"))[0]
                 machine.kodiak("cluster", "join", *flags, "--token", token)
-            machine.follow_the_manual()
+            machine.enable_guests()
         first.kodiak("cluster", "watch")
         self.endpoints = json.loads((first.data / "endpoints.json").read_text())
 
