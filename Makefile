@@ -17,6 +17,7 @@ SERVER_PACKAGES += swtpm swtpm-tools
 CLOUD_PACKAGES := $(SERVER_PACKAGES) python3-venv openssh-client libvirt-clients
 BOOT_PACKAGES := qemu-system-x86 busybox-static cpio e2fsprogs
 CLUSTER_PACKAGES := iproute2 nftables postgresql faketime
+FAILOVER_PACKAGES := iproute2 nftables e2fsprogs procps python3-venv qemu-utils postgresql patroni etcd-server python3-etcd
 GUEST_PACKAGES := $(BOOT_PACKAGES) lvm2 thin-provisioning-tools nfs-common xfsprogs \
 	qemu-utils qemu-system-common qemu-block-extra tgt
 # The prometheus package has promtool.
@@ -30,6 +31,7 @@ SMOKE += notifications archives saved_files quotas s3_details https_services
 SMOKE += object_lock bucket_logging lifecycle write_path
 SMOKE += bucket_policy cors website image_schemas
 SMOKE += iam sts identity_policies import_users rewind
+FAILOVER_SMOKE := lose-both:primary:long,isolate:synchronous:short,power-cut:primary:short
 EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 # These suites compute for so long that an optimised build pays. KODIAK_PROFILE=dev saves that build.
@@ -155,6 +157,10 @@ operator-smoke: dev ## Test the operator's commands briefly, on loopback
 mistakes-smoke: dev ## Check that a wrong placement key, an edited erasure code and an older segment destroy nothing
 	@tests/mistakes/run tests/mistakes/test_smoke.py
 
+failover-smoke: dev ## Take the database's machines from a cloud of three, and check its history (needs root)
+	@scripts/packages $(FAILOVER_PACKAGES)
+	@KODIAK_FAULTS=$(FAILOVER_SMOKE) tests/failover/run tests/failover -k "not external"
+
 ##@ Parts of `make test-all`
 
 rustdoc: dev ## Build the API documentation, and fail on a broken link
@@ -227,6 +233,10 @@ cloud: dev ## Run all tests with real guests: isolation, restarts, random kills 
 hosts: dev ## Test migration, evacuation and random kills on three hosts in network namespaces (needs root)
 	@scripts/packages $(CLOUD_PACKAGES) patroni etcd-server python3-etcd iputils-arping
 	@tests/hosts/run
+
+failover: dev ## Inject 200 faults into a cloud of three machines, and check its history (needs root; ARGS="-k managed")
+	@scripts/packages $(FAILOVER_PACKAGES)
+	@tests/failover/run tests/failover $(ARGS)
 
 dashboard: dev ## Test every flow of the dashboard in Chromium, a real guest's console, and Horizon
 	@scripts/packages $(CLOUD_PACKAGES) rclone
@@ -395,6 +405,10 @@ bench-hosts: build ## Measure a control node with 1,000 simulated hosts and 10,0
 
 bench-deletes: build ## Measure listings behind tombstones and deletes of versions on three nodes (ARGS="--before OTHER-KODIAK")
 	@$(ENV) bench/cluster/run "$$CARGO_TARGET_DIR/release" --deletes --loopback $(ARGS)
+
+bench-failover: build ## Measure the outage after one of three machines loses power, and false failovers under load (needs root)
+	@scripts/packages $(FAILOVER_PACKAGES)
+	@$(ENV) scripts/isolated "$$(scripts/clients)/bin/python" bench/cluster/failover.py "$$CARGO_TARGET_DIR/release/kodiak" $(ARGS)
 
 bench-cluster: build ## Three nodes on this machine beside one
 	@scripts/packages iproute2

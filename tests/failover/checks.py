@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from .history import Action, Kind, Operation, Outcome, Round, Service
 
-#: Seconds for which other nodes may still accept a revoked token. The manual says 250 ms, for a node that gets CPU time.
+#: Seconds for which other nodes may still accept a revoked token. The manual says 250 ms, on an idle machine.
 REVOCATION_DELAY = 5
 
 Operations = Sequence[Operation]

@@ -1,4 +1,4 @@
-"""A cloud of three machines keeps its guarantees under seeded faults. docs/design/failover-testing.md has the method."""
+"""A cloud of three machines keeps its guarantees under seeded faults."""
 
 import os
 import shutil
