@@ -15,6 +15,7 @@ use crate::i18n::t;
 use crate::s3::sign::KeyPair;
 use crate::server::App;
 use crate::session::key::{Claims, KeyLogin, Renewal};
+use crate::session::portable::{Ticket, login_cookie};
 use crate::session::{Login, Session, cookie, cookies, only};
 use crate::ui::{Page, viewer};
 
@@ -141,8 +142,41 @@ fn is_activity(parts: &Parts) -> bool {
     !parts.headers.contains_key(POLL_HEADER) && !is_foreign
 }
 
+/// Where to put a renewed cookie. The response to a long upload gets none, because it could replace a newer cookie.
+fn renewal(parts: &Parts) -> Option<&Renewal> {
+    let is_short = parts.method == Method::GET || parts.uri.path() == "/renew";
+    parts.extensions.get::<Renewal>().filter(|_| is_short && is_activity(parts))
+}
+
+/// The Keystone login in an encrypted cookie, which may have begun on another node.
+async fn find_portable_login(app: &App, parts: &Parts, cookies: &[&str]) -> Result<Arc<Login>> {
+    let ticket = only(cookies.iter().filter_map(|cookie| Ticket::decrypt(app, cookie)));
+    let ticket = ticket.ok_or_else(Error::expired)?;
+    let cookie_expires = ticket.expires;
+    let login = match app.sessions.get(ticket.id.expose()) {
+        Some(login) => login,
+        None => {
+            let login = Arc::new(Box::pin(Login::resume(app, ticket)).await?);
+            app.sessions.insert(login.clone());
+            login
+        }
+    };
+
+    // The cookie must get each renewed token, or the next node would find an expired one in it.
+    if let Some(renewal) = renewal(parts) {
+        login.touch(app).await;
+        if login.expires().unix_timestamp() > cookie_expires {
+            let _ = renewal.0.set(login_cookie(app, &login)?);
+        }
+    }
+    Ok(login)
+}
+
 /// The login that the cookies name, and any reason to refuse its request. Fails with 401 if there is none.
 async fn find_login(app: &App, parts: &Parts, cookies: &[&str]) -> Result<(Arc<Login>, Option<Error>)> {
+    if app.node.login_vault.is_some() && app.node.key_logins.is_none() {
+        return Ok((find_portable_login(app, parts, cookies).await?, None));
+    }
     // A value that names no session does not count, or any page of this host could block a logout.
     let Some(logins) = &app.node.key_logins else {
         let login = only(cookies.iter().filter_map(|id| app.sessions.get(id)));
@@ -152,11 +186,7 @@ async fn find_login(app: &App, parts: &Parts, cookies: &[&str]) -> Result<(Arc<L
     let claims = claims.ok_or_else(Error::expired)?;
     let (key, outage) = claims.resume(app, logins).await?;
 
-    // The response to a long upload could replace a newer cookie.
-    let is_short = parts.method == Method::GET || parts.uri.path() == "/renew";
-    if let Some(renewal) = parts.extensions.get::<Renewal>()
-        && is_short
-        && is_activity(parts)
+    if let Some(renewal) = renewal(parts)
         && outage.is_none()
         && key.is_due_for_renewal()
     {

@@ -3,6 +3,7 @@
 use axum::Router;
 use futures_util::future::BoxFuture;
 use kodiak_auth::Secret;
+use kodiak_service::vault::Vault;
 
 type Renew = Box<dyn Fn(Secret) -> BoxFuture<'static, Option<Secret>> + Send + Sync>;
 
@@ -26,9 +27,15 @@ pub struct Node {
     pub sso: Vec<crate::SsoProvider>,
     /// With it, users log in with S3 keys and get only the object store's pages. `Upstream::identity` is then not read.
     pub key_logins: Option<std::sync::Arc<crate::KeyLogins>>,
+    pub(crate) login_vault: Option<Vault>,
 }
 
 impl Node {
+    /// Makes a Keystone login work on every node whose vault has the same key.
+    pub fn share_logins(&mut self, vault: Vault) {
+        self.login_vault = Some(vault);
+    }
+
     /// The URL for the dashboard's own calls.
     pub(crate) fn local_url(&self, url: &str) -> String {
         replace_host(url, self.listeners.iter().map(|(published, local)| (published, local)))

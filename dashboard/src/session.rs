@@ -1,8 +1,9 @@
-//! Sessions, kept in memory. The browser gets a random id and never sees a Keystone token.
+//! Sessions, kept in memory. The browser gets a random id or an encrypted cookie, and never sees a Keystone token.
 
 mod attempt;
 pub mod key;
 mod login;
+pub mod portable;
 mod provider;
 mod scope;
 
@@ -16,7 +17,7 @@ use kodiak_auth::Secret;
 pub use login::Login;
 use parking_lot::Mutex;
 pub use provider::{SsoProvider, SsoSettings, refused};
-pub use scope::{SUBJECT_TOKEN, keystone, scope};
+pub use scope::{SUBJECT_TOKEN, keystone, scope, scope_to_any};
 use time::OffsetDateTime;
 
 use crate::api::{Named, Service};

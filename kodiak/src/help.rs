@@ -13,7 +13,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("See what the store is doing", &["usage", "top", "trace"]),
     ("Buckets and keys", &["bucket", "user", "key", "apply", "export", "import", "keyring"]),
     ("Virtual machines", &["launch", "ssh", "server", "volume", "host", "lan", "connect"]),
-    ("Disks and clusters", &["device", "node", "cluster", "ring"]),
+    ("Disks and clusters", &["device", "node", "cluster", "address", "ring"]),
     ("Disaster recovery", &["recovery", "replication", "checkpoint"]),
     ("Maintenance", &["identity", "database", "queue", "clock"]),
 ];

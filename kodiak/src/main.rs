@@ -132,6 +132,9 @@ enum Command {
     /// Drain, remove and replace cluster nodes, and check whether one may stop.
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
+    /// Hold the address that the nodes of a cluster share.
+    #[command(subcommand)]
+    Address(commands::address::AddressCommand),
     /// Add, replace, remove and reweight devices.
     #[command(subcommand)]
     Device(commands::device::DeviceCommand),
@@ -231,6 +234,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Ring(ring) => commands::ring::run(ring),
         Command::Cluster(cluster) => commands::cluster::run(cluster),
         Command::Node(node) => commands::node::run(node),
+        Command::Address(address) => commands::address::run(address),
         Command::Device(device) => commands::device::run(device),
         Command::Host(host) => commands::host::run(host),
         Command::Identity(identity) => commands::identity::run(identity),

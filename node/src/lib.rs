@@ -18,7 +18,7 @@
 //! 3. **Storage layout.** Rings, disks and device classes, and the files that describe them. Modules: `dispersion`,
 //!    `placement`, `disks`, `classes`, `mirror`, `layout`.
 //! 4. **Components.** Protocols and background tasks that each have one job. Modules: `clock`, `witness`, `root_key`,
-//!    `change_log`, `lifecycle`, `cleanup`, `audit`, `traffic`, `diagnosis`.
+//!    `change_log`, `lifecycle`, `cleanup`, `audit`, `traffic`, `diagnosis`, `address`.
 //! 5. **Planes.** The wiring of the object store, and above it that of the database and the services. Modules:
 //!    `object_plane`, `observe`, `recovery`, `control_plane`.
 //! 6. **Operations.** Work that needs both planes. Modules: `first_start`, `bootstrap`, `checkpoint`, `reload`,
@@ -37,6 +37,7 @@
 // They panic if the stream is closed: see `output`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod address;
 mod admin;
 pub mod audit;
 pub mod bootstrap;

@@ -6,8 +6,9 @@ use std::path::Path;
 use anyhow::Result;
 use kodiak_listener::{Listener, Transport};
 
+use crate::address::listener::{ClientListener, Sockets};
 use crate::config::endpoints::{Endpoints, IDENTITY_URL, Login};
-use crate::config::public_name::published;
+use crate::config::public_name::{for_clients, published};
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
 use crate::control_plane::descriptor::SERVICES;
@@ -19,7 +20,7 @@ use crate::proxy;
 
 /// A role that is off has no listener.
 pub struct ClientListeners {
-    pub proxy: Option<Listener>,
+    pub proxy: Option<ClientListener>,
     pub metrics: Option<Listener>,
     pub control_plane: Listeners,
 }
@@ -28,9 +29,10 @@ impl ClientListeners {
     pub async fn bind(settings: &Settings, transport: &Transport) -> Result<ClientListeners> {
         let pinned = pin::server(&key_bytes(settings)?)?;
         let proxy = match settings.roles.has(Role::Proxy) {
-            true => Some(
-                https::bind("proxy", settings.proxy.listen, transport).await?.with_pinned(pinned.clone()),
-            ),
+            true => {
+                let sockets = Sockets::bind(settings, "proxy", settings.proxy.listen).await?;
+                Some(sockets.open(transport, Some(&pinned))?)
+            }
             false => None,
         };
         let metrics = match settings.metrics.listen {
@@ -59,19 +61,20 @@ impl ClientListeners {
         let identity = self.control_plane.url(IDENTITY);
         services.extend(identity.map(|url| (IDENTITY_URL.to_owned(), format!("{url}/v3"))));
         let mut listen = self.control_plane.renamed();
-        for (section, listener) in [("proxy", &self.proxy), ("metrics", &self.metrics)] {
-            let bound = listener.as_ref().map(Listener::local_addr).transpose()?;
-            let renamed = bound.filter(|bound| published(settings, *bound) != bound.to_string());
-            listen.extend(renamed.map(|bound| (section.to_owned(), bound)));
-        }
+        let proxy = self.proxy.as_ref().map(ClientListener::local_addr).transpose()?;
+        let renamed = proxy.filter(|bound| for_clients(settings, *bound) != bound.to_string());
+        listen.extend(renamed.map(|bound| ("proxy".to_owned(), bound)));
         let metrics = self.metrics.as_ref().map(Listener::local_addr).transpose()?;
+        let renamed = metrics.filter(|bound| published(settings, *bound) != bound.to_string());
+        listen.extend(renamed.map(|bound| ("metrics".to_owned(), bound)));
         Ok(Endpoints {
             swift,
             s3,
             control_plane: None,
             identity: folder.zip(identity).and_then(|(folder, url)| Login::stored(settings, folder, url)),
             services,
-            metrics: metrics.map(|bound| settings.url(bound) + "/metrics"),
+            metrics: metrics
+                .map(|bound| format!("{}://{}/metrics", settings.scheme(), published(settings, bound))),
             ca_file: settings.ca_file().map(Path::to_owned),
             cluster: None,
             listen,

@@ -9,7 +9,8 @@
 //! A member registers with the cluster in step 2, but on its first start only after step 3. Registering gives a new
 //! member a vote and a share of the data, so nothing that can fail may follow it.
 //!
-//! After a signal the node reports unready, serves on for the shutdown delay, and then drains its listeners.
+//! After a signal the node reports unready and gives the shared address up. It serves on for the shutdown delay, and
+//! then drains its listeners.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -32,6 +33,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
+use crate::address::SharedAddress;
 use crate::audit::Auditing;
 use crate::bootstrap::{Applier, Bootstrap, formation};
 use crate::clock::Timekeeper;
@@ -171,6 +173,7 @@ impl Process<'_> {
         };
         let reloader = Arc::new(Reloader::new(settings, log.clone(), targets)?);
         let shared_settings = SharedSettings::new(reloader.clone(), mirror.clone(), cluster.clone());
+        let address = SharedAddress::new(settings, cluster.clone());
         let commands = Runner::new(settings, store, &shared_settings, cluster)?;
         Ok(Arc::new(RunningNode {
             observer: observe::observer(settings, store, node, member.as_ref(), recorder),
@@ -188,6 +191,7 @@ impl Process<'_> {
             control_plane,
             is_serving: Arc::default(),
             lifecycle: Arc::new(Lifecycle::new(store.clone())),
+            address,
             stop_check: StopCheck::new(settings, folder),
             health: Monitor::new(settings, folder, transport.tls.clone()),
             commands,
@@ -292,6 +296,7 @@ impl Server<'_> {
         outbound.front.run_transfers(outbound.remotes, &stopped);
         self.running.reloader.front.get_or_init(|| Arc::downgrade(&outbound.front));
         self.running.commands.connect(&outbound.front);
+        self.running.start_address_election(stopped);
         if let Some(listener) = metrics {
             tokio::spawn(metrics::serve(listener, self.running.clone()));
         }
@@ -432,6 +437,7 @@ impl Server<'_> {
     /// Shuts the guests down if that was requested, and drains the proxy.
     async fn shut_down(&self, serving: Option<JoinHandle<()>>) -> Result<()> {
         self.running.lifecycle.begin_shutdown();
+        self.running.address.hand_over().await;
         // Both requests must be cleared.
         let in_data_folder = self.folder.is_some_and(take_guest_shutdown_request);
         if take_guest_shutdown_request(&self.settings.host.folder) || in_data_folder {

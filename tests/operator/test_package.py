@@ -51,7 +51,7 @@ def dashboard_page(endpoints, path):
 def test_the_installed_files_work(machine):
     assert ".symtab" not in machine.run("readelf", "--sections", "/usr/bin/kodiak")
     assert "libc6 (>= " in machine.run("dpkg-query", "--show", "--showformat=${Depends}", "kodiak")
-    units = ["kodiak.service", "kodiak-guests.service", "kodiak-lan@br0.service"]
+    units = ["kodiak.service", "kodiak-guests.service", "kodiak-address.service", "kodiak-lan@br0.service"]
     warnings = machine.run("systemd-analyze", "verify", *units).splitlines()
     # Before version 254, systemd warns about this key and ignores it.
     assert [line for line in warnings if "Unknown key 'DelegateSubgroup'" not in line] == []

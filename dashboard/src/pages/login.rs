@@ -15,7 +15,7 @@ use kodiak_auth::Secret;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::api::{self, Id, Named, Service};
+use crate::api::{self, Id, Service};
 use crate::assets::asset;
 use crate::context::{Context, theme};
 use crate::error::{Error, Result};
@@ -24,7 +24,8 @@ use crate::key_logins::KeyLogins;
 use crate::s3::sign::KeyPair;
 use crate::server::App;
 use crate::session::key::Claims;
-use crate::session::{Login, SUBJECT_TOKEN, SsoProvider, cookie, keystone, scope};
+use crate::session::portable::login_cookie;
+use crate::session::{Login, SUBJECT_TOKEN, SsoProvider, cookie, keystone, scope_to_any};
 use crate::ui::{Html, Notice, Tone, icon};
 
 const RECEIPT: &str = "openstack-auth-receipt";
@@ -125,7 +126,10 @@ async fn log_in_by_key(app: &App, logins: &Arc<KeyLogins>, form: &Credentials) -
 }
 
 fn admit(app: &App, login: Login, next: &str) -> Response {
-    let cookies = cookies(app, &login);
+    let cookies = match cookies(app, &login) {
+        Ok(cookies) => cookies,
+        Err(error) => return error.into_response(),
+    };
     app.sessions.insert(Arc::new(login));
     (cookies, Redirect::to(local_path(next))).into_response()
 }
@@ -152,16 +156,7 @@ async fn log_in(app: &App, form: &mut Credentials, last_project: Option<&str>) -
 
 /// Starts a login in the user's last project, or else in their first.
 async fn open_project(app: &App, token: Secret, last_project: Option<&str>, binding: &str) -> Result<Login> {
-    let page = |marker: String| {
-        let call = Service::Identity.get("/auth/projects").header("x-auth-token", token.expose());
-        async move { api::successful(keystone(app, call.query("marker", marker)).await?).await }
-    };
-    let projects: Vec<Named> = api::every_page("projects", page).await?;
-    let project = projects.iter().find(|project| Some(project.id.to_string().as_str()) == last_project);
-    let no_project = t("You are not a member of any project. Ask an administrator to add you to one.");
-    let project =
-        project.or(projects.first()).ok_or_else(|| Error::new(StatusCode::FORBIDDEN, no_project))?;
-    let session = scope(app, &token, &project.id).await?;
+    let session = scope_to_any(app, &token, last_project).await?;
     audit::set_user(&session);
     Ok(Login::new(token, session, binding.chars().take(MAX_BINDING).collect()))
 }
@@ -201,17 +196,17 @@ async fn authenticate(app: &App, form: &mut Credentials) -> Result<Option<Secret
     Err(error.explain(StatusCode::UNAUTHORIZED, wrong))
 }
 
-fn cookies(app: &App, login: &Login) -> AppendHeaders<[(http::HeaderName, String); 2]> {
+fn cookies(app: &App, login: &Login) -> Result<AppendHeaders<[(http::HeaderName, String); 2]>> {
     let project = login.default_project();
     let project = format!("{PROJECT_COOKIE}={project}; Path=/; HttpOnly; SameSite=Lax; Max-Age=31536000");
-    AppendHeaders([(SET_COOKIE, app.session_cookie(login.id.expose())), (SET_COOKIE, project)])
+    Ok(AppendHeaders([(SET_COOKIE, login_cookie(app, login)?), (SET_COOKIE, project)]))
 }
 
 /// Chooses the project for URLs that name none, and for the next login.
 pub async fn switch_project(cx: Context) -> Result<Response> {
     cx.login.forget_sessions();
     cx.login.set_default_project(cx.login.session(&cx.app, &cx.id()).await?.project.id.clone());
-    Ok((cookies(&cx.app, &cx.login), StatusCode::NO_CONTENT).into_response())
+    Ok((cookies(&cx.app, &cx.login)?, StatusCode::NO_CONTENT).into_response())
 }
 
 /// Any request renews the login. The script sends this one during activity that makes no other.
@@ -228,21 +223,45 @@ pub async fn logout(cx: Context) -> Response {
             );
             return (cookie, Error::new(error.status, message)).into_response();
         }
-    } else {
-        revoke_tokens(&cx).await;
+    } else if let Err(error) = revoke_tokens(&cx).await {
+        let message = t(
+            "This browser is logged out, but the identity service could not record it. A copy of the cookie would still work.",
+        );
+        return (cookie, Error::new(error.status, message)).into_response();
     }
     (cookie, StatusCode::NO_CONTENT).into_response()
 }
 
-async fn revoke_tokens(cx: &Context) {
+/// Fails if a copy of the cookie would still work.
+async fn revoke_tokens(cx: &Context) -> Result<()> {
+    let mut tokens = cx.login.end();
     cx.app.sessions.remove(&cx.login);
-    for token in cx.login.end() {
-        let call = Service::Identity.delete("/auth/tokens").header("x-auth-token", token.expose());
-        // The browser never had the tokens, so the user is logged out even if this fails.
-        if let Err(error) = keystone(&cx.app, call.header(SUBJECT_TOKEN, token.expose())).await {
+    let is_portable = cx.app.node.login_vault.is_some();
+    // Another node may have renewed the token. A revocation covers all renewals, but only until its own token expires.
+    if let Some(renew) = cx.app.node.renew_token.as_ref().filter(|_| is_portable)
+        && let Some(unscoped) = tokens.last_mut()
+        && let Some(latest) = renew(unscoped.clone()).await
+    {
+        *unscoped = latest;
+    }
+
+    // The last token decides: revoking it also revokes those that other nodes have derived from it.
+    let mut outcome = Ok(());
+    for token in &tokens {
+        outcome = revoke(&cx.app, token).await;
+        if let Err(error) = &outcome {
             tracing::warn!(error = error.message, "failed to revoke a token at logout");
         }
     }
+    // A cookie with only an id is worthless once the login is out of memory.
+    if is_portable { outcome } else { Ok(()) }
+}
+
+async fn revoke(app: &App, token: &Secret) -> Result<()> {
+    let call = Service::Identity.delete("/auth/tokens").header("x-auth-token", token.expose());
+    let response = keystone(app, call.header(SUBJECT_TOKEN, token.expose())).await?;
+    let is_already_invalid = matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND);
+    if is_already_invalid { Ok(()) } else { api::successful(response).await.map(drop) }
 }
 
 #[cfg(test)]

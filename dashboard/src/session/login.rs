@@ -8,7 +8,8 @@ use kodiak_auth::Secret;
 use parking_lot::Mutex;
 use time::{Duration, OffsetDateTime};
 
-use super::{Session, random_secret, scope};
+use super::portable::Ticket;
+use super::{Session, random_secret, scope, scope_to_any};
 use crate::api::Id;
 use crate::error::{Error, Result};
 use crate::i18n::t;
@@ -47,24 +48,26 @@ struct State {
     sessions: VecDeque<Arc<Session>>,
 }
 
+/// Every node must accept a login's forms, so the key is derived from the login's secret id.
+fn csrf_key(id: &Secret) -> [u8; 32] {
+    blake3::derive_key("kodiak dashboard csrf", id.expose().as_bytes())
+}
+
 impl Login {
     pub fn new(unscoped: Secret, session: Session, binding: String) -> Login {
         let started = OffsetDateTime::now_utc();
         let lifetime = session.expires - started;
-        // Every node must accept the forms of a login by key.
-        let shared_csrf_key = session
-            .key
-            .as_ref()
-            .map(|key| blake3::derive_key("kodiak dashboard csrf", key.claims.id.expose().as_bytes()));
+        let id = random_secret();
+        let csrf_key = csrf_key(session.key.as_ref().map_or(&id, |key| &key.claims.id));
         Login {
-            id: random_secret(),
+            id,
             binding,
             user: session.user.id.clone(),
             is_sso: false,
             lifetime,
             archives: Archives::default(),
             started,
-            csrf_key: shared_csrf_key.unwrap_or_else(rand::random),
+            csrf_key,
             state: Mutex::new(State {
                 unscoped,
                 expires: session.expires,
@@ -73,6 +76,43 @@ impl Login {
                 sessions: [Arc::new(session)].into(),
             }),
             fetching: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Continues a login that began on another node, or before a restart. Fails with 401 if it has ended.
+    pub async fn resume(app: &App, ticket: Ticket) -> Result<Login> {
+        let session = scope_to_any(app, &ticket.unscoped, Some(&ticket.project.to_string())).await;
+        let session = session.map_err(|error| match error.status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Error::expired(),
+            _ => error,
+        })?;
+
+        let lifetime = Duration::seconds(ticket.lifetime);
+        let renew_at = session.expires - lifetime + lifetime / 12;
+        let login = Login {
+            csrf_key: csrf_key(&ticket.id),
+            id: ticket.id,
+            is_sso: ticket.is_sso,
+            lifetime,
+            started: OffsetDateTime::from_unix_timestamp(ticket.started).map_err(Error::unexpected)?,
+            ..Login::new(ticket.unscoped, session, ticket.binding)
+        };
+        login.state.lock().renew_at = renew_at;
+        Ok(login)
+    }
+
+    /// What [`Login::resume`] needs.
+    pub fn ticket(&self) -> Ticket {
+        let state = self.state.lock();
+        Ticket {
+            id: self.id.clone(),
+            binding: self.binding.clone(),
+            is_sso: self.is_sso,
+            unscoped: state.unscoped.clone(),
+            project: state.default_project.clone(),
+            started: self.started.unix_timestamp(),
+            expires: state.expires.unix_timestamp(),
+            lifetime: self.lifetime.whole_seconds(),
         }
     }
 
@@ -143,7 +183,7 @@ impl Login {
         }
     }
 
-    /// Ends the login, also for requests in progress. Returns the tokens to revoke.
+    /// Ends the login, also for requests in progress. Returns the tokens to revoke, with the unscoped one last.
     pub fn end(&self) -> Vec<Secret> {
         let mut state = self.state.lock();
         state.expires = OffsetDateTime::UNIX_EPOCH;

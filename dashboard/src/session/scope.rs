@@ -89,6 +89,20 @@ pub async fn scope(app: &App, login_token: &Secret, project: &Id) -> Result<Sess
     })
 }
 
+/// A session in the preferred project, or else in the user's first.
+pub async fn scope_to_any(app: &App, login_token: &Secret, preferred: Option<&str>) -> Result<Session> {
+    let page = |marker: String| {
+        let call = Service::Identity.get("/auth/projects").header("x-auth-token", login_token.expose());
+        async move { api::successful(keystone(app, call.query("marker", marker)).await?).await }
+    };
+    let projects: Vec<Named> = api::every_page("projects", page).await?;
+    let project = projects.iter().find(|project| Some(project.id.to_string().as_str()) == preferred);
+    let no_project = t("You are not a member of any project. Ask an administrator to add you to one.");
+    let project =
+        project.or(projects.first()).ok_or_else(|| Error::new(StatusCode::FORBIDDEN, no_project))?;
+    scope(app, login_token, &project.id).await
+}
+
 /// The catalog keeps services that were switched off, so those that refuse connections are left out.
 async fn endpoints(app: &App, catalog: &[CatalogEntry], region: &str) -> HashMap<Service, Endpoint> {
     let running = async |entry: &CatalogEntry| {

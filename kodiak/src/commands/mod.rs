@@ -1,5 +1,6 @@
 //! One file for each command.
 
+pub mod address;
 pub mod addresses;
 pub mod admin;
 pub mod apply;

@@ -40,7 +40,7 @@ pub struct Endpoints {
     /// Where it serves the other members of its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<SocketAddr>,
-    /// The bound address of each listener whose URL has the node's name instead, by section.
+    /// The bound address of each listener whose URL has the node's name or the shared address instead, by section.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub listen: BTreeMap<String, SocketAddr>,
     /// The process.

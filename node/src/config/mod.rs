@@ -11,5 +11,6 @@ pub mod public_name;
 pub mod roles;
 pub mod running;
 pub mod settings;
+pub mod shared_address;
 pub mod shared_volumes;
 pub mod tls_names;

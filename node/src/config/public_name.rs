@@ -6,8 +6,8 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use rustls::pki_types::ServerName;
 
-use crate::config::data;
 use crate::config::settings::Settings;
+use crate::config::{data, shared_address};
 
 /// Checks the value of `--name` or `name`. Also usable as a clap value parser.
 pub fn parse(text: &str) -> Result<String> {
@@ -30,7 +30,13 @@ pub fn save(folder: &Path, name: &str) -> Result<()> {
     data::edit_settings(folder, |document| document["name"] = toml_edit::value(name))
 }
 
-/// The `HOST:PORT` that clients are given for a listener. It is never a wildcard address.
+/// The `HOST:PORT` that clients are given for a listener that any node can serve: on the shared address, if there is one.
+pub fn for_clients(settings: &Settings, bound: SocketAddr) -> String {
+    shared_address::of(settings, bound)
+        .map_or_else(|| published(settings, bound), |shared| shared.to_string())
+}
+
+/// The `HOST:PORT` at which clients reach a listener of this very node. It is never a wildcard address.
 pub fn published(settings: &Settings, bound: SocketAddr) -> String {
     let ip = match &settings.name {
         Some(name) => match name.parse() {
@@ -70,6 +76,7 @@ pub fn warning(settings: &Settings) -> Option<String> {
              listen addresses in kodiak.toml.",
             listen.ip()
         )),
+        None if settings.cluster.address.is_some() => None,
         None if listen.ip().is_unspecified() && settings.proxy.public_url.is_none() => Some(
             "Kodiak listens on all addresses, and has chosen one for its URLs. To choose the host, use --name.".into(),
         ),

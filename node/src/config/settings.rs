@@ -457,7 +457,7 @@ impl Settings {
 
     /// The URL that clients are given for a listener without a `public_url`.
     pub fn url(&self, bound: SocketAddr) -> String {
-        format!("{}://{}", self.scheme(), crate::config::public_name::published(self, bound))
+        format!("{}://{}", self.scheme(), crate::config::public_name::for_clients(self, bound))
     }
 
     /// The scheme of the proxy's URL.
@@ -527,6 +527,7 @@ impl Settings {
         website::check(self)?;
         self.checkpoint.iter().try_for_each(|own| own.check(self))?;
         host::check_ovn_failover(self)?;
+        crate::config::shared_address::check(self)?;
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,

@@ -26,6 +26,7 @@ pub fn wanted(settings: &Settings) -> BTreeSet<String> {
     let mut names: Vec<String> = ["localhost", "*.localhost", "127.0.0.1", "::1"].map(Into::into).into();
     names.extend(settings.tls.iter().flat_map(|tls| tls.names.clone()));
     names.extend(settings.name.clone());
+    names.extend(settings.cluster.address.map(|ip| ip.to_string()));
     let proxy = &settings.proxy;
     for domain in proxy.s3.domains.iter().chain(&proxy.swift.storage_domains).chain(&proxy.website.domains) {
         let domain = domain.trim_matches('.');

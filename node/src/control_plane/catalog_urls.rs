@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 
-use crate::config::public_name::published;
+use crate::config::public_name::for_clients;
 use crate::config::settings::Settings;
+use crate::config::shared_address;
 
-/// For a service that every member runs on the same port. `$(host)s` is the host at which the client logged in, so the
-/// catalog never sends a client to another member that has failed.
+/// For a service that every member runs on the same port. Without a shared address the host is `$(host)s`, the one at
+/// which the client logged in, so the catalog never sends a client to another member that has failed.
 pub fn on_every_member(settings: &Settings, url: &str) -> String {
     let Some((scheme, address)) = parse(url) else { return url.to_owned() };
     // Members on one machine have ports of their own. Members on other machines must not hand out this one's loopback.
@@ -17,12 +18,15 @@ pub fn on_every_member(settings: &Settings, url: &str) -> String {
             && (cluster.ip().is_loopback() || !logs_in_locally)
     };
     match settings.cluster.listen {
-        Some(cluster) if !is_private(cluster) => format!("{scheme}://$(host)s:{}", address.port()),
-        _ => format!("{scheme}://{}", published(settings, address)),
+        Some(cluster) if !is_private(cluster) && shared_address::of(settings, address).is_none() => {
+            format!("{scheme}://$(host)s:{}", address.port())
+        }
+        _ => format!("{scheme}://{}", for_clients(settings, address)),
     }
 }
 
-/// For a service that only this node runs. The other members hand out this URL too.
+/// For a service that only this node runs. The other members hand out this URL too. A shared address prefers the
+/// node with the most services, so it serves these as well.
 pub fn on_this_node(settings: &Settings, section: &str, url: &str) -> String {
     let Some((scheme, address)) = parse(url) else { return url.to_owned() };
     if address.ip().is_loopback() && settings.cluster.listen.is_some_and(|own| !own.ip().is_loopback()) {
@@ -31,7 +35,7 @@ pub fn on_this_node(settings: &Settings, section: &str, url: &str) -> String {
             "clients of other nodes cannot reach {section}: change {section}.listen or set {section}.public_url"
         );
     }
-    format!("{scheme}://{}", published(settings, address))
+    format!("{scheme}://{}", for_clients(settings, address))
 }
 
 fn parse(url: &str) -> Option<(&str, SocketAddr)> {
@@ -74,6 +78,14 @@ mod tests {
                 format!("http://{host}:8774")
             );
         }
+    }
+
+    #[test]
+    fn the_shared_address_replaces_the_host_of_every_service() {
+        let mut settings = member("192.0.2.1", "192.0.2.1");
+        settings.cluster.address = Some([192, 0, 2, 100].into());
+        assert_eq!(on_every_member(&settings, "http://192.0.2.1:9292"), "http://192.0.2.100:9292");
+        assert_eq!(on_this_node(&settings, "compute", "http://0.0.0.0:8774"), "http://192.0.2.100:8774");
     }
 
     #[test]

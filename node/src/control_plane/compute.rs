@@ -8,7 +8,6 @@ use anyhow::{Context, Result};
 use async_trait::async_trait;
 use kodiak_compute::{Compute, Dependencies, Driver, ImageManifests, NetworkFeed, Node, ProcessRole};
 use kodiak_image::Images;
-use kodiak_service::serve;
 use kodiak_service::vault::Vault;
 use tokio::net::TcpListener;
 
@@ -123,8 +122,10 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let compute = run(own, console.url, wiring).await?;
     let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
     let router = wiring.lifecycle.close_when_stopping(router);
-    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
-    wiring.tasks.spawn(compute.serve_console_on(console.listener, wiring.stopped.clone()));
+    wiring.tasks.spawn(bound.listener.serve(router, &server, stop));
+    let stop = wiring.stopped.clone();
+    let serve_console = |listener| compute.clone().serve_console_on(listener, stop.clone());
+    wiring.tasks.spawn(console.listener.serve_with(serve_console));
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use axum::routing::any_service;
 use kodiak_dashboard::{Node, SsoProvider, Upstream};
-use kodiak_service::serve;
+use kodiak_service::vault::Vault;
 
 use crate::config::endpoints::{Endpoints, IDENTITY_URL};
 use crate::config::ports;
@@ -11,6 +11,7 @@ use crate::config::public_name;
 use crate::config::settings::Settings;
 use crate::control_plane::descriptor::Descriptor;
 use crate::control_plane::wiring::{Bound, Wiring};
+use crate::placement::key_bytes;
 
 /// What the admin API's paths begin with.
 pub const ADMIN_PREFIX: &str = "/admin/v1";
@@ -63,6 +64,14 @@ pub fn sso_providers(settings: &Settings) -> Result<Vec<SsoProvider>> {
     Ok(providers)
 }
 
+/// Identity's master key is the better one, because storage-only nodes do not have it.
+fn login_vault(wiring: &Wiring<'_>) -> Result<Vault> {
+    match wiring.vault()? {
+        Some(vault) => Ok(vault),
+        None => Ok(Vault::new(&blake3::derive_key("kodiak dashboard login", &key_bytes(wiring.settings)?))),
+    }
+}
+
 async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let mut own =
         wiring.settings.dashboard.clone().context("the configuration has no section [dashboard]")?;
@@ -84,8 +93,11 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
             Box::pin(async move { identity.renew(token.expose()).await.ok().map(kodiak_auth::Secret::new) })
         }));
     }
+    if wiring.settings.cluster.address.is_some() {
+        node.share_logins(login_vault(wiring)?);
+    }
     for bound in wiring.endpoints.listen.values() {
-        let published = public_name::published(wiring.settings, *bound);
+        let published = public_name::for_clients(wiring.settings, *bound);
         node.listeners.push((published, public_name::local(*bound).to_string()));
     }
     // A `public_url` for consoles names a reverse proxy that passes WebSockets. The dashboard's may not.
@@ -100,6 +112,6 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let router = pages.route(&format!("{}/{{*path}}", ADMIN_PREFIX), any_service(admin_api));
     let stop = wiring.stopped.clone();
     let router = wiring.lifecycle.close_when_stopping(router);
-    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(bound.listener.serve(router, &server, stop));
     Ok(())
 }

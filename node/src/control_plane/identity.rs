@@ -11,14 +11,13 @@ use kodiak_identity::{Bootstrap, CatalogEntry, Identity};
 use kodiak_service::context::Verifier;
 use kodiak_service::db::Database;
 use kodiak_service::quota::unified::REGION;
-use kodiak_service::serve;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::config::data::OPENRC;
 use crate::config::data::{random_text, write_secret};
 use crate::config::endpoints::{Login, shell_word};
-use crate::config::public_name::published;
+use crate::config::public_name::for_clients;
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
 use crate::control_plane::catalog_urls::{on_every_member, on_this_node};
@@ -84,7 +83,7 @@ impl Serving {
             if process.settings.cluster.ovn_failover { &["compute", "network"] } else { &[] };
         self.identity.prefer_endpoints_always_for(REGION, own_endpoints(process, &urls), always);
         let router = process.lifecycle.close_when_stopping(self.identity.router()?);
-        self.tasks.spawn(serve::run_on(listener, router, &own.server, stopped.clone()));
+        self.tasks.spawn(listener.serve(router, &own.server, stopped.clone()));
         self.tasks.spawn(self.identity.clone().background(stopped.clone()));
         tracing::info!(url, "identity service started");
         Ok(login)
@@ -203,7 +202,7 @@ fn url(
     }
     let is_known = listen.port() != 0;
     ensure!(is_known, "{section}.listen uses port 0: set a fixed port or {section}.public_url");
-    Ok(format!("{scheme}://{}", published(settings, listen)))
+    Ok(format!("{scheme}://{}", for_clients(settings, listen)))
 }
 
 /// Opens the control plane's database.

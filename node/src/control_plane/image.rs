@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result};
 use kodiak_image::{Dependencies, Images, Regions};
-use kodiak_service::serve;
 use kodiak_service::vault::Vault;
 use tokio::net::TcpListener;
 
@@ -53,7 +52,7 @@ async fn serve_api(bound: Bound, wiring: &mut Wiring<'_>) -> Result<Images> {
     images.offer(wiring.settings.image_catalogue.clone().unwrap_or_default().load()?);
     let (router, stop) = (images.router(wiring.verifier.clone())?, wiring.stopped.clone());
     let router = wiring.lifecycle.close_when_stopping(router);
-    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(bound.listener.serve(router, &server, stop));
     Ok(images)
 }
 

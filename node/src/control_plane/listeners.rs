@@ -10,11 +10,12 @@ use futures_util::future::join_all;
 use hyper::StatusCode;
 use hyper::header::{CONNECTION, RETRY_AFTER};
 use kodiak_compute::ProcessRole;
-use kodiak_listener::{Listener, PinnedTls, Transport};
-use kodiak_service::serve::{self, ServerSettings};
+use kodiak_listener::{PinnedTls, Transport};
+use kodiak_service::serve::ServerSettings;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
+use crate::address::listener::Sockets;
 use crate::config::public_name;
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
@@ -29,8 +30,8 @@ const NOT_RUNNING: &str =
     "The control plane is not running on this node. Try again later. The node's log has the cause.";
 
 struct Socket {
-    socket: std::net::TcpListener,
-    /// The bound address, if `url` has the node's name instead.
+    socket: Sockets,
+    /// The bound address, if `url` has the node's name or the shared address instead.
     renamed: Option<SocketAddr>,
     /// The URL at which this machine reaches it.
     local_url: String,
@@ -80,11 +81,11 @@ impl Listeners {
         }
         let mut sockets = BTreeMap::new();
         for (section, Address { listen, public_url }) in addresses(settings) {
-            let socket = bind(&format!("{section}.listen"), listen).await?.into_std()?;
+            let socket = Sockets::bind(settings, section, listen).await?;
             let bound = socket.local_addr()?;
             let local_url = format!("{}://{}", settings.scheme(), public_name::local(bound));
             let is_renamed =
-                public_url.is_none() && public_name::published(settings, bound) != bound.to_string();
+                public_url.is_none() && public_name::for_clients(settings, bound) != bound.to_string();
             let url = public_url.unwrap_or_else(|| settings.url(bound));
             sockets.insert(section, Socket { socket, renamed: is_renamed.then_some(bound), local_url, url });
         }
@@ -96,7 +97,7 @@ impl Listeners {
         self.sockets.get(section).map(|socket| socket.url.as_str())
     }
 
-    /// The bound addresses of the sections whose URL has the node's name instead.
+    /// The bound addresses of the sections whose URL has the node's name or the shared address instead.
     pub fn renamed(&self) -> BTreeMap<String, SocketAddr> {
         let renamed = |(section, socket): (&&str, &Socket)| Some(((*section).to_owned(), socket.renamed?));
         self.sockets.iter().filter_map(renamed).collect()
@@ -110,9 +111,8 @@ impl Listeners {
     /// A listener on the section's socket, if it has one. Dropping it leaves the address bound.
     pub fn open(&self, section: &str) -> Result<Option<Bound>> {
         let Some(Socket { socket, url, .. }) = self.sockets.get(section) else { return Ok(None) };
-        let socket = socket.try_clone().and_then(TcpListener::from_std);
-        let socket = socket.with_context(|| format!("cannot use the socket of {section}.listen"))?;
-        let listener = Listener::new(socket, self.transport.clone()).with_pinned(self.pinned.clone());
+        let listener = socket.open(&self.transport, Some(&self.pinned));
+        let listener = listener.with_context(|| format!("cannot use the socket of {section}.listen"))?;
         Ok(Some(Bound { listener, url: url.clone() }))
     }
 
@@ -127,7 +127,7 @@ impl Listeners {
         let mut servers = Vec::new();
         for section in self.sockets.keys() {
             servers.extend(self.open(section)?.map(|bound| {
-                serve::run_on(bound.listener, router.clone(), &ServerSettings::default(), never.clone())
+                bound.listener.serve(router.clone(), &ServerSettings::default(), never.clone())
             }));
         }
         join_all(servers).await;

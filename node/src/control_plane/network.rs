@@ -2,7 +2,6 @@
 
 use anyhow::{Context, Result};
 use kodiak_network::Dependencies;
-use kodiak_service::serve;
 
 use crate::config::ports;
 use crate::control_plane::descriptor::{Descriptor, Entry};
@@ -42,7 +41,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     }
     let (router, stop) = (networks.router(wiring.verifier.clone())?, wiring.stopped.clone());
     let router = wiring.lifecycle.close_when_stopping(router);
-    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(bound.listener.serve(router, &server, stop));
     wiring.tasks.spawn(networks.clone().background(wiring.stopped.clone()));
     wiring.networks = Some(networks);
     Ok(())

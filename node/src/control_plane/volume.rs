@@ -5,7 +5,6 @@ use std::error::Error;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use kodiak_service::serve;
 use kodiak_volume::{BackendSettings, Dependencies, Deployment, Glance, Role, Volumes};
 
 use crate::config::ports;
@@ -117,7 +116,7 @@ async fn start(role: Role, bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> 
     let server = section(wiring.settings)?.server.clone();
     let (router, stop) = (volumes.router(wiring.verifier.clone())?, wiring.stopped.clone());
     let router = wiring.lifecycle.close_when_stopping(router);
-    wiring.tasks.spawn(async move { serve::run_on(bound.listener, router, &server, stop).await });
+    wiring.tasks.spawn(bound.listener.serve(router, &server, stop));
     wiring.tasks.spawn(volumes.background(wiring.stopped.clone()));
     Ok(())
 }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use axum::Router;
 use kodiak_auth::Secret;
 use kodiak_cluster::{Membership, TlsPeers};
-use kodiak_listener::{Listener, Transport};
+use kodiak_listener::Transport;
 use kodiak_service::context::Verifier;
 use kodiak_service::keystone::Keystone;
 use kodiak_service::peer::Peer;
@@ -15,6 +15,7 @@ use kodiak_service::vault::Vault;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::address::listener::{ClientListener, Sockets};
 use crate::config::endpoints::Endpoints;
 use crate::config::settings::Settings;
 use crate::config::settings::services::Address;
@@ -26,7 +27,7 @@ use crate::report::Report;
 /// A listener that is bound before any service starts, because the catalog and the peers need its address.
 pub struct Bound {
     /// The listener.
-    pub listener: Listener,
+    pub listener: ClientListener,
     /// The URL that clients use.
     pub url: String,
 }
@@ -38,7 +39,8 @@ impl Bound {
         Address { listen, public_url }: Address,
         wiring: &Wiring<'_>,
     ) -> Result<Bound> {
-        let listener = crate::https::bind(section, listen, &wiring.transport).await?;
+        let listener =
+            Sockets::bind(wiring.settings, section, listen).await?.open(&wiring.transport, None)?;
         let url = public_url.unwrap_or(wiring.settings.url(listener.local_addr()?));
         Ok(Bound { listener, url })
     }

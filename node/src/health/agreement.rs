@@ -11,6 +11,7 @@ use sha2::{Digest, Sha256};
 use super::Facts;
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
+use crate::config::shared_address;
 use crate::finding::{Code, Finding};
 use crate::placement;
 
@@ -25,7 +26,12 @@ pub fn digests(settings: &Settings) -> Result<BTreeMap<String, String>> {
     }
 
     let key = placement::key_bytes(settings)?;
-    Ok(shared(settings)?.into_iter().map(|(name, value)| (name.to_owned(), digest(key, &value))).collect())
+    let values = shared(settings)?.into_iter().map(|(name, value)| (name.to_owned(), value));
+    // Clients of the shared address keep their port when it moves.
+    let ports = shared_address::listeners(settings).into_iter();
+    let ports =
+        ports.map(|(section, listen)| (format!("the port of {section}.listen"), json!(listen.port())));
+    Ok(values.chain(ports).map(|(name, value)| (name, digest(key, &value))).collect())
 }
 
 /// The digest of `identity.key`, if other nodes can share it.
@@ -57,6 +63,7 @@ fn shared(settings: &Settings) -> Result<Vec<(&'static str, Value)>> {
     if settings.roles.has(Role::Proxy) {
         let users: BTreeSet<String> = settings.users.iter().map(|user| json!(user).to_string()).collect();
         values.extend([
+            ("cluster.address", json!(settings.cluster.address)),
             ("[[user]]", json!(users)),
             ("[proxy.issuer]", portable(json!(proxy.issuers))),
             ("[proxy.keystone]", json!(proxy.keystone.as_ref().map(|keystone| &keystone.url))),

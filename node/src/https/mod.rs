@@ -2,7 +2,7 @@
 
 mod authority;
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -160,7 +160,8 @@ pub fn service_client(settings: &Settings, transport: &Transport) -> Result<Opti
     let external = settings.proxy.keystone.as_ref().and_then(|keystone| keystone.ca_file.as_deref());
     let authorities = Vec::from_iter(settings.ca_file().into_iter().chain(external));
     let config = tls.client_config(&authorities, external.is_none())?;
-    let own: Vec<_> = tls_names::addresses(settings).iter().map(|address| address.listen.ip()).collect();
+    let mut own: Vec<_> = tls_names::addresses(settings).iter().map(|address| address.listen.ip()).collect();
+    own.extend(settings.cluster.address.map(IpAddr::V4));
     Ok(Some(kodiak_service::client::client_with_tls(config, &own)?))
 }
 

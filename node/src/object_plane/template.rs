@@ -1,6 +1,7 @@
 //! The settings that a joining node copies from the member that admits it, besides those that members compare.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -23,6 +24,8 @@ pub struct Template {
     /// Whether the admitting member keeps its control plane in SQLite.
     pub uses_sqlite: bool,
     uses_tls: bool,
+    #[serde(default)]
+    address: Option<Ipv4Addr>,
     /// Paths that the settings name and that cannot be sent.
     required_paths: Vec<String>,
     /// The contents of the files that the settings name, by the names of [`Template::named_files`].
@@ -74,6 +77,7 @@ impl Template {
         let mut template = Template {
             uses_sqlite: control_plane.is_none() && settings.has_services(),
             uses_tls: settings.tls.is_some(),
+            address: settings.cluster.address,
             required_paths: Vec::new(),
             files: BTreeMap::new(),
             proxy: settings.proxy.clone(),
@@ -176,6 +180,7 @@ impl Template {
         (proxy.listen, proxy.server, proxy.swift.policies) = (own.listen, own.server, own.swift.policies);
         (proxy.read_affinity, proxy.write_affinity) = (own.read_affinity, own.write_affinity);
         (settings.forwarding, settings.storage.repair) = (self.forwarding, self.repair);
+        settings.cluster.address = self.address;
         settings.audit = self.audit;
         settings.admin_key = self.admin_key;
         let Some(plane) = self.control_plane else { return Ok(()) };

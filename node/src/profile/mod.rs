@@ -19,7 +19,7 @@ use pin::Pin;
 
 const EXTENSION: &str = "toml";
 const MAX_NAME: usize = 63;
-/// The name of `proxy.public_url` among the nodes' addresses. It is no valid node name, and sorts first.
+/// The name of `proxy.public_url` or the shared address among the nodes. It is no valid node name, and sorts first.
 pub(crate) const PUBLIC_URL: &str = "(public)";
 
 /// One cloud, and a key for it. Nothing changes the file after the login.

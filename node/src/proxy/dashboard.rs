@@ -7,14 +7,14 @@ use anyhow::{Context, Result};
 use axum::Router;
 use axum::routing::any_service;
 use kodiak_dashboard::{KeyLogins, Node, Upstream};
-use kodiak_listener::Listener;
-use kodiak_service::serve::{self, ServerSettings};
+use kodiak_service::serve::ServerSettings;
 use tokio::sync::watch;
 
 use super::Proxy;
 use super::backend::Backend;
+use crate::address::listener::ClientListener;
 use crate::admin::signed;
-use crate::config::public_name::{local, published};
+use crate::config::public_name::{for_clients, local};
 use crate::config::settings::Settings;
 use crate::control_plane::dashboard::{ADMIN_PREFIX, sso_providers};
 use crate::placement::key_bytes;
@@ -25,7 +25,7 @@ const HEAD_START: Duration = Duration::from_secs(3);
 
 /// A dashboard that is ready to accept connections.
 pub struct KeyDashboard {
-    listener: Listener,
+    listener: ClientListener,
     router: Router,
     server: ServerSettings,
     capacity: Arc<signed::Capacity>,
@@ -35,7 +35,7 @@ pub struct KeyDashboard {
 impl KeyDashboard {
     pub fn new(
         settings: &Settings,
-        listener: Listener,
+        listener: ClientListener,
         proxy: &Proxy,
         running: &Arc<RunningNode>,
         https_client: Option<reqwest::Client>,
@@ -54,7 +54,7 @@ impl KeyDashboard {
         let local_url = format!("{}://{}", settings.scheme(), local(bound));
         let public_url = match &settings.proxy.public_url {
             Some(url) => url.trim_end_matches('/').to_owned(),
-            None => format!("{}://{}", settings.proxy_scheme(), published(settings, bound)),
+            None => format!("{}://{}", settings.proxy_scheme(), for_clients(settings, bound)),
         };
         let backend = Box::new(Backend::new(running.losses.store.clone(), proxy.s3.clone()));
         let mut node = Node::default();
@@ -74,7 +74,7 @@ impl KeyDashboard {
     /// Serves until `stopped` changes, and then tells the proxy when to stop.
     pub async fn serve(self, mut stopped: watch::Receiver<bool>, stop_proxy: &watch::Sender<bool>) {
         tokio::spawn(self.capacity.record(self.running, stopped.clone()));
-        let serving = serve::run_on(self.listener, self.router, &self.server, stopped.clone());
+        let serving = self.listener.serve(self.router, &self.server, stopped.clone());
         let deadline = async {
             let _ = stopped.changed().await;
             tokio::time::sleep(HEAD_START).await;

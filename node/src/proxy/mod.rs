@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use futures_util::FutureExt;
 use kodiak_adapters::users::Users;
 use kodiak_auth::{ClusterSecret, FixedUsers, TokenLife};
-use kodiak_listener::Listener;
 use kodiak_proxy::rate_limits::RateLimits;
 use kodiak_proxy::s3::S3Front;
 use kodiak_proxy::server::{self, Fronts, ServerSettings};
@@ -19,9 +19,10 @@ use kodiak_service::context::Verifier;
 use tokio::sync::watch;
 
 use self::dashboard::KeyDashboard;
+use crate::address::listener::ClientListener;
 use crate::admin::commands::Commands;
 use crate::config::endpoints::{S3, Swift};
-use crate::config::public_name::published;
+use crate::config::public_name::for_clients;
 use crate::config::settings::Settings;
 use crate::object_plane::users::admin_account;
 use crate::placement::key_bytes;
@@ -29,7 +30,7 @@ use crate::running_node::RunningNode;
 
 /// A proxy that is ready to accept connections.
 pub struct Proxy {
-    listener: Listener,
+    listener: ClientListener,
     dashboard: Option<KeyDashboard>,
     swift: Arc<SwiftFront>,
     s3: Arc<S3Front>,
@@ -41,7 +42,7 @@ impl Proxy {
     /// It serves the users of the configuration, and those that `keystone` knows.
     pub fn new(
         settings: &Settings,
-        listener: Listener,
+        listener: ClientListener,
         store: &Arc<Store>,
         keystone: Option<Arc<dyn Verifier>>,
         running: Arc<RunningNode>,
@@ -80,7 +81,7 @@ impl Proxy {
     pub fn add_dashboard(
         &mut self,
         settings: &Settings,
-        listener: Listener,
+        listener: ClientListener,
         running: &Arc<RunningNode>,
         https_client: Option<reqwest::Client>,
     ) -> Result<()> {
@@ -92,11 +93,15 @@ impl Proxy {
     pub async fn serve(self, stopped: watch::Receiver<bool>) {
         let fronts =
             Fronts { swift: self.rate_limits.enforce(self.swift), s3: self.rate_limits.enforce(self.s3) };
-        let Some(dashboard) = self.dashboard else {
-            return server::serve_on(self.listener, fronts, self.server, stopped).await;
+        let serve_until = |stop: watch::Receiver<bool>| {
+            self.listener.serve_with(|listener| {
+                let fronts = Fronts { swift: fronts.swift.clone(), s3: fronts.s3.clone() };
+                server::serve_on(listener, fronts, self.server.clone(), stop.clone()).boxed()
+            })
         };
+        let Some(dashboard) = self.dashboard else { return serve_until(stopped).await };
         let stop = watch::Sender::new(false);
-        let proxy = server::serve_on(self.listener, fronts, self.server, stop.subscribe());
+        let proxy = serve_until(stop.subscribe());
         tokio::join!(proxy, dashboard.serve(stopped, &stop));
     }
 }
@@ -118,9 +123,9 @@ pub fn transfer_front(
 }
 
 /// How the first configured user reaches the proxy on `listener`.
-pub fn logins(settings: &Settings, listener: &Listener) -> Result<(Swift, S3)> {
+pub fn logins(settings: &Settings, listener: &ClientListener) -> Result<(Swift, S3)> {
     let user = settings.users.first().context("the configuration has no [[user]] entry")?;
-    let url = format!("{}://{}", settings.proxy_scheme(), published(settings, listener.local_addr()?));
+    let url = format!("{}://{}", settings.proxy_scheme(), for_clients(settings, listener.local_addr()?));
     let name = format!("{}:{}", user.account, user.name);
     let key = user.key.expose().to_owned();
     let swift = Swift { auth_url: format!("{url}/auth/v1.0"), user: name.clone(), key: key.clone() };

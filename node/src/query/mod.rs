@@ -1,5 +1,6 @@
 //! Questions between the members of a cluster. They are JSON, so later releases can add more.
 
+pub mod address;
 mod positions;
 mod reading;
 pub mod root_key_history;
@@ -19,6 +20,8 @@ use root_key_history::History;
 
 /// A survey ends by itself well within this time.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
+/// A later vote would be of no use. The next request gets a new connection, which has no TCP backoff to wait for.
+const VOTE_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// A question to another member.
 #[derive(Serialize, Deserialize)]
@@ -51,6 +54,8 @@ pub enum Query {
     Command(serde_json::Value),
     /// A question for the member's [`crate::shared_settings::SharedSettings`].
     SharedSettings(serde_json::Value),
+    /// The response is an [`address::VoteResponse`].
+    Address(address::VoteRequest),
 }
 
 impl Query {
@@ -62,6 +67,7 @@ impl Query {
             Query::Survey(_) | Query::Stock | Query::ConfirmCleanup | Query::IsOrphan(..) => {
                 peers.query_within(&peer, text, SURVEY_TIMEOUT).await?
             }
+            Query::Address(_) => peers.query_within(&peer, text, VOTE_TIMEOUT).await?,
             _ => peers.query(&peer, text).await?,
         };
         Ok(response.map(|text| serde_json::from_str(&text)).transpose()?)

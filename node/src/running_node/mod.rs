@@ -1,5 +1,6 @@
 //! The state of a running node, and the responses that need several of its parts.
 
+mod address;
 mod cleanup;
 mod queries;
 mod readiness;
@@ -16,6 +17,7 @@ use kodiak_storage_node::Node;
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::watch;
 
+use crate::address::SharedAddress;
 use crate::checkpoint::scheduler::Checkpoints;
 use crate::clock::Timekeeper;
 use crate::command::Runner;
@@ -46,6 +48,7 @@ pub struct RunningNode {
     /// Set from the end of the start until the listeners close.
     pub is_serving: Arc<AtomicBool>,
     pub lifecycle: Arc<Lifecycle>,
+    pub address: SharedAddress,
     pub stop_check: StopCheck,
     pub health: Monitor,
     pub commands: Arc<Runner>,

@@ -114,7 +114,7 @@ impl RunningNode {
             can_survey: true,
             lacks_proxy: !self.roles.has(Role::Proxy),
             holds_blocks: Some(self.losses.store.holds_blocks()),
-            address: None,
+            address: self.address.state(self.address_fitness()),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }

@@ -40,6 +40,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "audit",
             "traffic",
             "diagnosis",
+            "address",
         ],
     ),
     ("planes", &["object_plane", "observe", "recovery", "control_plane"]),

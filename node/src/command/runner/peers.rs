@@ -15,6 +15,7 @@ use tokio::sync::mpsc::Sender;
 
 use super::{Events, Runner, Running};
 use crate::command::{Prepared, Request};
+use crate::config::public_name::published;
 use crate::output::redirect::{Caller, Event};
 use crate::output::with_causes;
 use crate::profile::PUBLIC_URL;
@@ -187,8 +188,21 @@ impl Runner {
         (running, failures)
     }
 
+    /// The S3 URL of this very node, which also works while the shared address has no holder.
     fn own_address(&self) -> Option<String> {
-        Some(self.endpoints().ok()?.s3?.url)
+        let endpoints = self.endpoints().ok()?;
+        match endpoints.listen.get("proxy") {
+            Some(bound) => {
+                Some(format!("{}://{}", self.settings.proxy_scheme(), published(&self.settings, *bound)))
+            }
+            None => Some(endpoints.s3?.url),
+        }
+    }
+
+    /// The S3 URL that leads to any node.
+    fn public_address(&self) -> Option<String> {
+        let shared = || self.settings.cluster.address.and(self.endpoints().ok()?.s3).map(|s3| s3.url);
+        self.settings.proxy.public_url.clone().or_else(shared)
     }
 
     /// Asks the members for their S3 URLs. One that does not respond keeps its last one.
@@ -221,7 +235,7 @@ impl Runner {
         let known = self.exchange.addresses.lock().clone();
         let members =
             self.members().into_iter().map(|member| (member.name.clone(), known.get(&member.name).cloned()));
-        let public = self.settings.proxy.public_url.clone().map(|url| (PUBLIC_URL.to_owned(), Some(url)));
+        let public = self.public_address().map(|url| (PUBLIC_URL.to_owned(), Some(url)));
         members.chain([(self.node.clone(), self.own_address())]).chain(public).collect()
     }
 }

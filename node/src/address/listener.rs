@@ -1,0 +1,95 @@
+//! Listeners that accept on the node's own address and on the shared one.
+
+use std::io;
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result};
+use axum::Router;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use kodiak_listener::{Listener, PinnedTls, Transport};
+use kodiak_service::serve::{self, ServerSettings};
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::watch;
+
+use crate::config::settings::Settings;
+use crate::config::shared_address;
+
+/// All clients of a failed holder connect at once.
+const BACKLOG: u32 = 1024;
+
+/// The bound sockets of one client port.
+pub struct Sockets {
+    own: std::net::TcpListener,
+    /// `None` without a shared address, and if `own` is on loopback or accepts on every address.
+    shared: Option<std::net::TcpListener>,
+}
+
+impl Sockets {
+    pub async fn bind(settings: &Settings, section: &str, listen: SocketAddr) -> Result<Sockets> {
+        let own = TcpListener::bind(listen).await.and_then(TcpListener::into_std);
+        let own = own.with_context(|| format!("cannot listen on {listen} ({section}.listen)"))?;
+
+        let address =
+            shared_address::of(settings, own.local_addr()?).filter(|_| !listen.ip().is_unspecified());
+        let shared = address.map(|address| {
+            bind_absent(address).with_context(|| format!("cannot listen on {address} (cluster.address)"))
+        });
+        Ok(Sockets { own, shared: shared.transpose()? })
+    }
+
+    /// The node's own address, with the real port.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.own.local_addr()
+    }
+
+    /// The sockets stay bound until they and all their listeners are dropped.
+    pub fn open(&self, transport: &Transport, pinned: Option<&PinnedTls>) -> io::Result<ClientListener> {
+        let open = |socket: &std::net::TcpListener| -> io::Result<Listener> {
+            let listener = Listener::new(TcpListener::from_std(socket.try_clone()?)?, transport.clone());
+            Ok(match pinned {
+                Some(pinned) => listener.with_pinned(pinned.clone()),
+                None => listener,
+            })
+        };
+        Ok(ClientListener { own: open(&self.own)?, shared: self.shared.as_ref().map(open).transpose()? })
+    }
+}
+
+/// Binds an address that this machine need not have. That takes no privilege.
+fn bind_absent(address: SocketAddr) -> io::Result<std::net::TcpListener> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    rustix::net::sockopt::set_ip_freebind(&socket, true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)?.into_std()
+}
+
+/// One client port, ready to be served. Each address has its own limit of connections.
+pub struct ClientListener {
+    own: Listener,
+    shared: Option<Listener>,
+}
+
+impl ClientListener {
+    /// The node's own address, with the real port.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.own.local_addr()
+    }
+
+    /// Runs a server on each address, until all have ended.
+    pub fn serve_with(self, server: impl Fn(Listener) -> BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        let servers: Vec<_> = [self.own].into_iter().chain(self.shared).map(server).collect();
+        join_all(servers).map(drop).boxed()
+    }
+
+    /// Serves an API until `stop` changes, and then drains the connections.
+    pub fn serve(
+        self,
+        router: Router,
+        settings: &ServerSettings,
+        stop: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, ()> {
+        self.serve_with(|listener| serve::run_on(listener, router.clone(), settings, stop.clone()))
+    }
+}
