@@ -39,6 +39,8 @@ class Node:
         self.wrapper: tuple[str, ...] = ()
         #: Where `init` and `join` make the node listen.
         self.listen = FREE_PORT
+        #: The same for the other nodes. It must be set if `listen` has a fixed port.
+        self.cluster_listen: str | None = None
         open_nodes.add(self)
 
     # Commands
@@ -141,7 +143,7 @@ class Node:
         return self
 
     def _identity(self) -> tuple[str, ...]:
-        return ("--node", self.name, "--listen", self.listen, "--cluster-listen", self.listen)
+        return ("--node", self.name, "--listen", self.listen, "--cluster-listen", self.cluster_listen or self.listen)
 
     def join_token(self) -> str:
         return next(word for word in self.cli("cluster", "token").stdout.split() if word.startswith("kodiak1-"))

@@ -168,6 +168,8 @@ fn join(arguments: Join) -> Result<Roles> {
             "the api and volume roles require a cluster whose control plane is on PostgreSQL. Run this command again \
              without them, or run `kodiak database migrate` on the node that has the control plane"
         );
+        kodiak_node::config::shared_address::check(&settings)
+            .context("cannot join with these listen addresses")?;
         settings.check().with_context(|| format!("cannot join with --roles {}", settings.roles))?;
         machine.record_classes()?;
         new_slots.iter().try_for_each(|slot| anyhow::Ok(disks.set_up(slot).map(drop)?))
