@@ -14,7 +14,7 @@ const MANUAL: &str = include_str!("../../docs/health.md");
 pub enum Severity {
     /// Does not change the verdict.
     Notice,
-    /// Everything works, but one failed disk would lose data.
+    /// Everything works, but one failed disk would lose data, or one failed node would stop a service.
     Unprotected,
     Degraded,
     /// Data is lost, or requests fail now.
@@ -50,6 +50,9 @@ codes! {
     NO_QUORUM = "no-quorum", Critical;
     CERTIFICATE_EXPIRED = "certificate-expired", Critical;
     WRONG_ROOT_KEY = "wrong-root-key", Critical;
+    DATABASE_DOWN = "database-down", Critical;
+    ADDRESS_DOWN = "address-down", Critical;
+    ROUTERS_DOWN = "routers-down", Critical;
     NODE_DOWN = "node-down", Degraded;
     NODE_CUT_OFF = "node-cut-off", Degraded;
     DEVICE_FAILED = "device-failed", Degraded;
@@ -67,6 +70,8 @@ codes! {
     CLOCK_WRONG = "clock-wrong", Degraded;
     CONTROL_PLANE_DOWN = "control-plane-down", Degraded;
     DATABASE_DAMAGED = "database-damaged", Degraded;
+    DATABASE_BACKUP_FAILING = "database-backup-failing", Degraded;
+    STANDBY_UNREADY = "standby-unready", Degraded;
     BACKEND_DOWN = "backend-down", Degraded;
     SETTINGS_DIFFER = "settings-differ", Degraded;
     SETTINGS_NOT_APPLIED = "settings-not-applied", Degraded;
@@ -87,6 +92,8 @@ codes! {
     LOCAL_VOLUMES = "local-volumes", Unprotected;
     LOCAL_STATE = "local-state", Unprotected;
     LOCAL_SERVER_DISKS = "local-server-disks", Unprotected;
+    DATABASE_UNPROTECTED = "database-unprotected", Unprotected;
+    NO_FAILOVER = "no-failover", Unprotected;
     RESTART_NEEDED = "restart-needed", Notice;
     OVERLOADED = "overloaded", Notice;
     SHARED_DISK = "shared-disk", Notice;

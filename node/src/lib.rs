@@ -18,7 +18,7 @@
 //! 3. **Storage layout.** Rings, disks and device classes, and the files that describe them. Modules: `dispersion`,
 //!    `placement`, `disks`, `classes`, `mirror`, `layout`.
 //! 4. **Components.** Protocols and background tasks that each have one job. Modules: `clock`, `witness`, `root_key`,
-//!    `change_log`, `lifecycle`, `cleanup`, `audit`, `traffic`, `diagnosis`, `address`.
+//!    `change_log`, `lifecycle`, `cleanup`, `audit`, `traffic`, `diagnosis`, `address`, `database`.
 //! 5. **Planes.** The wiring of the object store, and above it that of the database and the services. Modules:
 //!    `object_plane`, `observe`, `recovery`, `control_plane`.
 //! 6. **Operations.** Work that needs both planes. Modules: `first_start`, `bootstrap`, `checkpoint`, `reload`,
@@ -49,6 +49,7 @@ mod clock;
 pub mod command;
 pub mod config;
 pub mod control_plane;
+pub mod database;
 pub mod destination;
 pub mod diagnosis;
 pub mod disks;

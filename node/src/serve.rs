@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures_util::future::OptionFuture;
+use kodiak_cluster::Refusal;
 use kodiak_listener::{Listener, Transport};
 use kodiak_proxy::s3::{Remote, S3Front};
 use kodiak_proxy::server::ServerSettings;
@@ -63,7 +64,7 @@ use crate::running_node::RunningNode;
 use crate::shared_settings::{self, SharedSettings};
 use crate::supervisor::Supervisor;
 use crate::supervisor::services::Environment;
-use crate::{https, local_server, memory, observe, process, recorder};
+use crate::{database, https, local_server, memory, observe, process, recorder};
 
 /// Not a generic parameter, which would compile the whole server again in the calling crate.
 type Publish<'a> = &'a mut dyn FnMut(&Endpoints) -> Result<()>;
@@ -174,6 +175,7 @@ impl Process<'_> {
         let reloader = Arc::new(Reloader::new(settings, log.clone(), targets)?);
         let shared_settings = SharedSettings::new(reloader.clone(), mirror.clone(), cluster.clone());
         let address = SharedAddress::new(settings, cluster.clone());
+        let database = database::Watcher::start(settings, membership.as_ref().map(|it| it.watch()));
         let commands = Runner::new(settings, store, &shared_settings, cluster)?;
         Ok(Arc::new(RunningNode {
             observer: observe::observer(settings, store, node, member.as_ref(), recorder),
@@ -195,6 +197,8 @@ impl Process<'_> {
             stop_check: StopCheck::new(settings, folder),
             health: Monitor::new(settings, folder, transport.tls.clone()),
             commands,
+            database,
+            host: Default::default(),
             checkpoints,
             traffic: Arc::default(),
             reloader,
@@ -320,6 +324,10 @@ impl Server<'_> {
         };
         let (served, ()) = tokio::join!(object_plane, self.supervisor.run(listeners, stopped));
         self.auditing.stop().await;
+        let refusal = served.as_ref().err().and_then(|error| error.downcast_ref());
+        if let (Some(Refusal::WasRemoved { .. }), Some(database)) = (refusal, &self.running.database) {
+            database.leave().await;
+        }
         self.store.stop_deferred_folds().await;
         if let Some(member) = self.member {
             member.end().await;

@@ -2,17 +2,14 @@
 
 use std::fs::File;
 
-use kodiak_host::process;
 use serde_json::json;
 
 use crate::certificates::{OWNER, SUPERUSER};
 use crate::error::Context;
-use crate::folder::{ETCD, FOUNDING, POSTGRES};
-use crate::view::SYNC_KEY;
+use crate::folder::{ETCD, FOUNDING, NEW_POSTGRES, POSTGRES};
+use crate::roster::Membership;
+use crate::view::MEMBERSHIP_KEY;
 use crate::{Error, Folder, Result, Roster, Supervisor, daemons, programs};
-
-/// A folder in which the database is not complete yet.
-const NEW_POSTGRES: &str = "postgres.new";
 
 /// Creates an empty database, which this node's [`Supervisor`] then starts. It does nothing if the folder has one.
 pub async fn create(folder: &Folder) -> Result<()> {
@@ -23,7 +20,13 @@ pub async fn create(folder: &Folder) -> Result<()> {
         return Ok(());
     }
 
-    initialize(folder).await?;
+    let version = programs::newest_postgres()?;
+    initialize(folder, version).await?;
+    // The role may read the replication state, to tell the primary from one that has been replaced.
+    let sql = format!(
+        "CREATE ROLE {OWNER} LOGIN IN ROLE pg_read_all_stats\nCREATE DATABASE {OWNER} OWNER {OWNER}\n"
+    );
+    run_statements(folder, version, "postgres", &sql).await?;
     begin_founding(folder).await?;
     folder.rename(NEW_POSTGRES, POSTGRES)
 }
@@ -37,24 +40,24 @@ pub async fn stop(folder: &Folder) -> Result<()> {
     daemons::stop_etcd(folder).await
 }
 
-async fn initialize(folder: &Folder) -> Result<()> {
-    let programs = programs::postgres_folder(programs::newest_postgres()?)?;
-    let command = |name: &str| process::command(&programs.join(name).display().to_string());
-    let data = folder.join(NEW_POSTGRES);
+/// Creates a PostgreSQL cluster without roles in [`NEW_POSTGRES`].
+pub(crate) async fn initialize(folder: &Folder, version: u32) -> Result<()> {
     folder.remove(NEW_POSTGRES)?;
-
     // With the C locale, an upgrade of the C library cannot change the order of an index.
-    let options = ["--data-checksums", "--encoding=UTF8", "--locale=C", "--auth=reject", "--username", SUPERUSER];
-    process::run("initdb", command("initdb").args(options).arg(&data)).await?;
+    let options =
+        ["--data-checksums", "--encoding=UTF8", "--locale=C", "--auth=reject", "--username", SUPERUSER];
+    let mut initdb = programs::postgres_command(version, "initdb")?;
+    programs::run("initdb", initdb.args(options).arg(folder.join(NEW_POSTGRES))).await
+}
 
-    // The role may read the replication state, to tell the primary from one that has been replaced.
-    let sql = format!("CREATE ROLE {OWNER} LOGIN IN ROLE pg_read_all_stats\nCREATE DATABASE {OWNER} OWNER {OWNER}\n");
-    let script = "create.sql";
-    folder.write(script, &sql)?;
-    let mut single_user = command("postgres");
-    single_user.args(["--single", "-c", "exit_on_error=on", "-D"]).arg(&data).arg("postgres");
-    single_user.stdin(File::open(folder.join(script)).context("open the database's first statements")?);
-    process::run("postgres", &mut single_user).await?;
+/// Runs one statement from each line in a database of [`NEW_POSTGRES`], without a server.
+pub(crate) async fn run_statements(folder: &Folder, version: u32, database: &str, sql: &str) -> Result<()> {
+    let script = "statements.sql";
+    folder.write(script, sql)?;
+    let mut postgres = programs::postgres_command(version, "postgres")?;
+    postgres.args(["--single", "-c", "exit_on_error=on", "-D"]).arg(folder.join(NEW_POSTGRES)).arg(database);
+    postgres.stdin(File::open(folder.join(script)).context(format_args!("open {script}"))?);
+    programs::run("postgres", &mut postgres).await?;
     folder.remove(script)
 }
 
@@ -79,12 +82,15 @@ impl Supervisor {
 
         match etcd.zip(facts.view.as_ref()) {
             None => begin_founding(&folder).await,
-            Some((_, view)) if view.leader.is_some() => {
+            Some(_) if facts.primary.is_some() => {
                 Err(Error::Refused("the database has a primary, so there is nothing to recover".into()))
             }
-            Some(_) if !facts.is_member() => Err(Error::Refused("this node does not run the database".into())),
+            Some(_) if !facts.is_member() => {
+                Err(Error::Refused("this node does not run the database".into()))
+            }
             Some((etcd, view)) => {
-                etcd.set(view, SYNC_KEY, &json!({ "leader": facts.label(), "sync_standby": null })).await
+                let membership = Membership { source: Some(facts.roster.own.id), ..facts.membership.clone() };
+                etcd.set(view, MEMBERSHIP_KEY, &json!(membership)).await
             }
         }
     }

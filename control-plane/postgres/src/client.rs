@@ -106,7 +106,9 @@ impl Etcd {
     }
 
     pub async fn set_peer_url(&self, id: &str, node: &Node) -> Result<()> {
-        self.change_members::<Value>("update", json!({ "ID": id, "peerURLs": [node.peer_url()] })).await.map(drop)
+        self.change_members::<Value>("update", json!({ "ID": id, "peerURLs": [node.peer_url()] }))
+            .await
+            .map(drop)
     }
 
     fn key(&self, method: Method, key: &str) -> RequestBuilder {

@@ -157,7 +157,8 @@ pub(crate) fn etcd_data_argument(folder: &Folder) -> String {
 pub(crate) fn url(folder: &Folder, members: &[&Node]) -> Result<String> {
     let files = [("sslrootcert", AUTHORITY), ("sslcert", CLIENT), ("sslkey", CLIENT_KEY)];
     let files = files.map(|(parameter, name)| (parameter, folder.text_path(name)));
-    let encoded = Url::parse_with_params("postgres://host?sslmode=verify-full", files).context("encode a URL")?;
+    let encoded =
+        Url::parse_with_params("postgres://host?sslmode=verify-full", files).context("encode a URL")?;
     let hosts: Vec<String> = members.iter().map(|node| node.ports().postgres.to_string()).collect();
     Ok(format!("postgres://{OWNER}@{}/{OWNER}?{}\n", hosts.join(","), encoded.query().unwrap_or_default()))
 }

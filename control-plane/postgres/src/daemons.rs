@@ -65,7 +65,11 @@ impl Daemon {
     pub fn start(self, folder: &Folder, arguments: &[String]) -> Result<()> {
         let path = folder.join(&self.log_name());
         let open_log = || {
-            File::options().create(true).append(true).open(&path).context(format_args!("open {}", path.display()))
+            File::options()
+                .create(true)
+                .append(true)
+                .open(&path)
+                .context(format_args!("open {}", path.display()))
         };
         let mut command = process::command("setsid");
         command.arg(self.name()).args(arguments).stdout(open_log()?).stderr(open_log()?);
@@ -104,7 +108,8 @@ impl Daemon {
 impl Running {
     pub fn find(folder: &Folder) -> Result<Running> {
         let data_directory = folder.path().parent().unwrap_or(folder.path());
-        let owner = data_directory.metadata().context(format_args!("read {}", data_directory.display()))?.uid();
+        let owner =
+            data_directory.metadata().context(format_args!("read {}", data_directory.display()))?.uid();
         let users = [owner, rustix::process::geteuid().as_raw()];
 
         let mut found = Vec::new();

@@ -23,6 +23,8 @@ use crate::roster::Membership;
 
 pub(crate) const POSTGRES: &str = "postgres";
 pub(crate) const OLD_POSTGRES: &str = "postgres.old";
+/// A database that is not complete yet.
+pub(crate) const NEW_POSTGRES: &str = "postgres.new";
 pub(crate) const ETCD: &str = "etcd";
 pub(crate) const FOUNDING: &str = "founding";
 pub(crate) const PATRONI_CONFIG: &str = "patroni.yml";
@@ -46,7 +48,9 @@ impl Folder {
     pub fn new(path: &Path) -> Folder {
         // Daemons are found by the paths in their arguments, so every process must spell those the same way.
         let parent = path.parent().and_then(|parent| parent.canonicalize().ok());
-        Folder(parent.zip(path.file_name()).map_or_else(|| path.to_owned(), |(parent, name)| parent.join(name)))
+        Folder(
+            parent.zip(path.file_name()).map_or_else(|| path.to_owned(), |(parent, name)| parent.join(name)),
+        )
     }
 
     /// Its path.
@@ -157,7 +161,10 @@ impl Folder {
         let mut id = [0; 8];
         let read = File::open(postgres.join("global/pg_control")).and_then(|mut it| it.read_exact(&mut id));
         let version = fs::read_to_string(postgres.join("PG_VERSION")).unwrap_or_default();
-        Some(Data { system_id: read.ok().map(|()| u64::from_ne_bytes(id)), version: version.trim().parse().ok() })
+        Some(Data {
+            system_id: read.ok().map(|()| u64::from_ne_bytes(id)),
+            version: version.trim().parse().ok(),
+        })
     }
 
     pub(crate) fn has_etcd_state(&self) -> bool {

@@ -24,6 +24,7 @@ mod roster;
 mod status;
 mod steps;
 mod supervisor;
+mod upgrade;
 mod view;
 
 pub use admin::{create, stop};

@@ -135,6 +135,8 @@ pub(crate) struct Membership {
     pub members: Vec<Member>,
     /// PostgreSQL's major version. Replication does not cross those.
     pub version: u32,
+    /// The ID of a member whose data is about to replace all other copies. Those stay stopped meanwhile.
+    pub source: Option<u32>,
 }
 
 impl Membership {
@@ -147,11 +149,11 @@ impl Membership {
     }
 
     pub fn with(&self, member: Member) -> Membership {
-        Membership { members: [self.members.as_slice(), &[member]].concat(), version: self.version }
+        Membership { members: [self.members.as_slice(), &[member]].concat(), ..*self }
     }
 
     pub fn without(&self, id: u32) -> Membership {
         let members = self.members.iter().filter(|member| member.id != id).cloned().collect();
-        Membership { members, version: self.version }
+        Membership { members, version: self.version, source: self.source.filter(|source| *source != id) }
     }
 }

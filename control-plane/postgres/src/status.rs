@@ -25,6 +25,12 @@ pub struct Status {
     pub votes: bool,
     /// What the node's own PostgreSQL does.
     pub role: Role,
+    /// Whether the node has a copy of the database, however old.
+    pub has_data: bool,
+    /// The major version of PostgreSQL that the database is on.
+    pub version: u32,
+    /// The newest major version that the node has installed.
+    pub newest_version: u32,
     /// Why the node cannot do its part.
     pub problem: Option<String>,
 }
@@ -57,6 +63,9 @@ impl Status {
                 Some(server) if server.is_copying() => Role::Copying,
                 _ => Role::Down,
             },
+            has_data: facts.local.data.is_some(),
+            version: facts.membership.version,
+            newest_version: facts.local.newest_version,
             ..Status::default()
         };
         let Some(view) = &facts.view else { return status };

@@ -10,9 +10,10 @@ use crate::client::Etcd;
 use crate::config::{self, Bootstrap};
 use crate::daemons::{self, Daemon};
 use crate::error::Context;
-use crate::folder::{ETCD, FOUNDING, OLD_POSTGRES, PATRONI_CONFIG, POSTGRES};
+use crate::folder::{Data, ETCD, FOUNDING, OLD_POSTGRES, PATRONI_CONFIG, POSTGRES};
 use crate::plan::{Facts, Step};
-use crate::view::{CONFIG_KEY, FAILOVER_KEY, LEADER_KEY, MEMBERSHIP_KEY, SYNC_KEY, View};
+use crate::roster::Membership;
+use crate::view::{CONFIG_KEY, FAILOVER_KEY, HISTORY_KEYS, LEADER_KEY, MEMBERSHIP_KEY, SYNC_KEY, View};
 use crate::{Error, Folder, Node, Result, programs};
 
 /// A daemon that exits sooner than this after its start has failed, and waits for the rest of the time.
@@ -53,7 +54,8 @@ impl Executor {
             Step::RetireData => self.retire_data().await,
             Step::DeleteOldData => self.folder.remove(OLD_POSTGRES),
             _ => {
-                let (etcd, view) = etcd.zip(facts.view.as_ref()).ok_or(Error::failed("reach etcd", "no quorum"))?;
+                let (etcd, view) =
+                    etcd.zip(facts.view.as_ref()).ok_or(Error::failed("reach etcd", "no quorum"))?;
                 self.change_etcd(step, facts, etcd, view).await
             }
         }
@@ -63,9 +65,8 @@ impl Executor {
         match step {
             Step::SetMembership(membership) => etcd.set(view, MEMBERSHIP_KEY, &json!(membership)).await,
             Step::SetCommits(commits) => etcd.set(view, CONFIG_KEY, &config::shared(*commits)).await,
-            Step::SetCandidate(label) => {
-                etcd.set(view, SYNC_KEY, &json!({ "leader": label, "sync_standby": null })).await
-            }
+            Step::SetCandidate(label) => set_candidate(etcd, view, label).await,
+            Step::AdoptOwnData => self.adopt_own_data(facts, etcd, view).await,
             Step::JoinEtcd => self.join_etcd(&facts.roster.own, etcd, view).await,
             Step::RemoveEtcdMember(id) => etcd.remove(id).await,
             Step::PromoteEtcdMember(id) => etcd.promote(id).await,
@@ -80,9 +81,27 @@ impl Executor {
         }
     }
 
+    async fn adopt_own_data(&self, facts: &Facts, etcd: &Etcd, view: &View) -> Result<()> {
+        if !self.folder.has_data() && self.folder.has(OLD_POSTGRES) {
+            // An upgrade was interrupted between its two renames.
+            self.folder.rename(OLD_POSTGRES, POSTGRES)?;
+        }
+        let mut membership = Membership { source: None, ..facts.membership.clone() };
+        if let Some(Data { system_id: Some(system_id), version: Some(version) }) = self.folder.data() {
+            set_candidate(etcd, view, &facts.label()).await?;
+            for key in HISTORY_KEYS.into_iter().filter(|_| view.system_id != Some(system_id)) {
+                etcd.delete(view, key).await?;
+            }
+            membership.version = version;
+        }
+        etcd.set(view, MEMBERSHIP_KEY, &json!(membership)).await
+    }
+
     fn check_restart(&self, daemon: Daemon) -> Result<()> {
         match self.started.get(&daemon) {
-            Some(last) if last.elapsed() < RESTART_PAUSE => Err(Error::Refused(daemon.exit_report(&self.folder))),
+            Some(last) if last.elapsed() < RESTART_PAUSE => {
+                Err(Error::Refused(daemon.exit_report(&self.folder)))
+            }
             _ => Ok(()),
         }
     }
@@ -115,10 +134,12 @@ impl Executor {
     fn start_patroni(&mut self, facts: &Facts) -> Result<()> {
         self.check_restart(Daemon::Patroni)?;
         let programs = programs::postgres_folder(facts.membership.version)?;
-        let members: Vec<&Node> = facts.membership.members.iter().filter_map(|it| facts.roster.node(it)).collect();
+        let members: Vec<&Node> =
+            facts.membership.members.iter().filter_map(|it| facts.roster.node(it)).collect();
         let settings = config::patroni(&self.folder, &facts.roster.own, &members, &programs);
         // JSON is YAML.
-        self.folder.write(PATRONI_CONFIG, &serde_json::to_string_pretty(&settings).context("configure Patroni")?)?;
+        self.folder
+            .write(PATRONI_CONFIG, &serde_json::to_string_pretty(&settings).context("configure Patroni")?)?;
 
         self.started.insert(Daemon::Patroni, Instant::now());
         Daemon::Patroni.start(&self.folder, &[self.folder.text_path(PATRONI_CONFIG)])
@@ -132,4 +153,8 @@ impl Executor {
         }
         self.folder.rename(POSTGRES, OLD_POSTGRES)
     }
+}
+
+async fn set_candidate(etcd: &Etcd, view: &View, label: &str) -> Result<()> {
+    etcd.set(view, SYNC_KEY, &json!({ "leader": label, "sync_standby": null })).await
 }

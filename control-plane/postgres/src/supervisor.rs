@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::certificates::Certificates;
 use crate::client::{Client, Etcd};
@@ -106,7 +106,11 @@ impl Supervisor {
     }
 
     async fn reconcile(&mut self, roster: Roster) -> Result<bool> {
-        let _lock = self.folder.lock().await?;
+        let Ok(lock) = timeout(SETTLED_PAUSE, self.folder.lock()).await else {
+            self.publish(Status { members: self.folder.member_names(), ..Status::default() }, &roster.own);
+            return Err(Error::Refused("a command is changing its database".into()));
+        };
+        let _lock = lock?;
         let (facts, etcd) = self.observe(roster).await?;
         let status = Status::of(&facts);
         let is_serving = status.accepts_commits();
@@ -143,7 +147,8 @@ impl Supervisor {
     }
 
     fn save_members(&self, facts: &Facts) -> Result<()> {
-        let members: Vec<&Node> = facts.membership.members.iter().filter_map(|it| facts.roster.node(it)).collect();
+        let members: Vec<&Node> =
+            facts.membership.members.iter().filter_map(|it| facts.roster.node(it)).collect();
         if members.is_empty() {
             return Ok(());
         }
@@ -187,6 +192,7 @@ impl Supervisor {
             data: self.folder.data(),
             has_old_data: self.folder.has(OLD_POSTGRES),
             is_full: self.folder.free_bytes() < MIN_FREE_BYTES,
+            newest_version: programs::newest_postgres().unwrap_or_default(),
             obstacle: self.obstacle(membership.version).await,
         };
         let mut facts = Facts {
@@ -226,14 +232,15 @@ impl Supervisor {
     /// Stops daemons that were started for another address or secret.
     async fn install_credentials(&mut self, own: &Node) -> Result<Client> {
         let node = format!("{} {}", own.member().label(), own.address);
-        let (node, certificates, client) = match self.credentials.take().filter(|(issued, ..)| *issued == node) {
-            Some(current) => self.credentials.insert(current),
-            None => {
-                let certificates = Certificates::issue(&self.secret, own)?;
-                let client = Client::new(&certificates)?;
-                self.credentials.insert((node, certificates, client))
-            }
-        };
+        let (node, certificates, client) =
+            match self.credentials.take().filter(|(issued, ..)| *issued == node) {
+                Some(current) => self.credentials.insert(current),
+                None => {
+                    let certificates = Certificates::issue(&self.secret, own)?;
+                    let client = Client::new(&certificates)?;
+                    self.credentials.insert((node, certificates, client))
+                }
+            };
 
         let description = format!("{node} {}\n", blake3::hash(certificates.authority.as_bytes()));
         if !self.folder.holds("node", &description) {
@@ -252,7 +259,9 @@ impl Supervisor {
             problem.is_some() && checked.elapsed() > RECHECK_PROGRAMS
         };
         if self.programs.as_ref().is_none_or(is_due) {
-            let check = tokio::task::spawn_blocking(|| programs::check_user().and_then(|()| programs::check_programs()));
+            let check = tokio::task::spawn_blocking(|| {
+                programs::check_user().and_then(|()| programs::check_programs())
+            });
             let checked = check.await.context("check the database's programs").and_then(|checked| checked);
             self.programs = Some((Instant::now(), checked.err().map(|error| error.to_string())));
         }
@@ -279,7 +288,8 @@ impl Timers {
         let status = Status::of(facts);
         let replayed = facts.own_server.as_ref().and_then(|server| server.xlog.replayed_location);
         // A standby that keeps restarting has no position in between, which is no progress.
-        let has_progressed = replayed.is_some() && std::mem::replace(&mut self.replayed, replayed) != replayed;
+        let has_progressed =
+            replayed.is_some() && std::mem::replace(&mut self.replayed, replayed) != replayed;
         let is_standby_stuck = status.primary.as_ref().is_some_and(|name| *name != facts.roster.own.name)
             && facts.is_member()
             && !status.standbys.contains(&facts.roster.own.name)
@@ -289,7 +299,10 @@ impl Timers {
         Durations {
             without_quorum: held_for(&mut self.without_quorum, !status.has_quorum),
             without_leader: held_for(&mut self.without_leader, lacks_leader),
-            etcd_stuck: held_for(&mut self.etcd_stuck, status.has_quorum && facts.local.runs_etcd && !status.votes),
+            etcd_stuck: held_for(
+                &mut self.etcd_stuck,
+                status.has_quorum && facts.local.runs_etcd && !status.votes,
+            ),
             standby_stuck: held_for(&mut self.standby_stuck, is_standby_stuck),
         }
     }

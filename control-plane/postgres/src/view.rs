@@ -14,6 +14,9 @@ pub(crate) const LEADER_KEY: &str = "/service/kodiak/leader";
 pub(crate) const SYNC_KEY: &str = "/service/kodiak/sync";
 pub(crate) const FAILOVER_KEY: &str = "/service/kodiak/failover";
 const SYSTEM_ID_KEY: &str = "/service/kodiak/initialize";
+/// What Patroni knows about one PostgreSQL cluster.
+pub(crate) const HISTORY_KEYS: [&str; 3] =
+    ["/service/kodiak/history", "/service/kodiak/status", SYSTEM_ID_KEY];
 
 /// The shared state, as a majority of etcd's members has confirmed it.
 #[derive(Clone, Debug, Default)]

@@ -1,4 +1,6 @@
-//! `kodiak database`: maintenance of the control plane database on a stopped node.
+//! `kodiak database`: maintenance of the control plane database.
+
+mod managed;
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +12,8 @@ use kodiak_node::config::settings::Settings;
 use kodiak_node::control_plane::migration::Migration;
 use kodiak_node::control_plane::{binding, control};
 use kodiak_node::object_plane::open;
-use kodiak_node::operator;
 use kodiak_node::output::say;
+use kodiak_node::{database, operator};
 use kodiak_service::db::transfer::Nul;
 
 /// See `kodiak database --help`.
@@ -21,17 +23,28 @@ pub enum DatabaseCommand {
     #[command(after_help = "Examples:
   KODIAK_DATABASE='postgres://kodiak:PASSWORD@db.example.net/kodiak' kodiak database migrate --data /srv/kodiak
   kodiak database migrate --data /srv/kodiak --to 'postgres://kodiak@localhost/kodiak?host=/run/postgresql'
+  kodiak database migrate --data /srv/kodiak --to managed
+With `managed`, the source can also be an external PostgreSQL. Stop every node, and run the command on each.
 If the command is interrupted, run it again. The SQLite file is kept as control.db.migrated.")]
     Migrate {
         #[command(flatten)]
         node: Node,
-        /// URL of an empty PostgreSQL database. Prefer the variable: other users can see a command line.
+        /// URL of an empty PostgreSQL database, or `managed`. Prefer the variable: other users can see a command line.
         #[arg(long, value_name = "URL", env = "KODIAK_DATABASE", hide_env_values = true)]
         to: String,
         /// Replace NUL characters in text, which PostgreSQL cannot store, with U+FFFD. Default: fail and name the row.
         #[arg(long)]
         replace_nul: bool,
     },
+    /// Bring the managed database back from this node's copy, after the loss of too many machines.
+    #[command(after_help = managed::RECOVER)]
+    Recover(managed::Recover),
+    /// Create the managed database again from a backup, when no node has a copy. Stop this node first.
+    #[command(after_help = managed::RESTORE)]
+    Restore(managed::Restore),
+    /// Move the managed database to the newest installed version of PostgreSQL.
+    #[command(after_help = managed::UPGRADE)]
+    Upgrade(managed::Upgrade),
     /// Accept the configured database although it is empty, an older copy or not this cloud's. Stop Kodiak first.
     #[command(after_help = "Example: kodiak database adopt --data /srv/kodiak
 The users, images, volumes and backups that only the previous database has become inaccessible, but nothing is deleted.
@@ -88,8 +101,15 @@ impl Node {
 pub fn run(command: DatabaseCommand) -> Result<()> {
     match command {
         DatabaseCommand::Migrate { node, to, replace_nul } => {
-            migrate(&node.lock()?, &Secret::new(to), if replace_nul { Nul::Replace } else { Nul::Refuse })
+            let nul = if replace_nul { Nul::Replace } else { Nul::Refuse };
+            match to.as_str() {
+                kodiak_node::config::managed::URL => managed::migrate(&node.lock()?, nul),
+                _ => migrate(&node.lock()?, &Secret::new(to), nul),
+            }
         }
+        DatabaseCommand::Recover(arguments) => managed::recover(arguments),
+        DatabaseCommand::Restore(arguments) => managed::restore(arguments),
+        DatabaseCommand::Upgrade(arguments) => managed::upgrade(arguments),
         DatabaseCommand::Adopt { node } => adopt(&node.lock()?),
         DatabaseCommand::Prune { node, delete } => prune(&node.lock()?, delete),
     }
@@ -120,7 +140,7 @@ fn adopt(node: &Stopped) -> Result<()> {
         kodiak_host::Host::new(settings.host.clone()).instance().is_none(),
         "guests may still be running: run `kodiak down` without --keep-guests first"
     );
-    let id = operator::runtime()?.block_on(binding::adopt(settings))?;
+    let id = operator::runtime()?.block_on(database::with_daemons(settings, binding::adopt(settings)))?;
     say!("From its next start, this cloud uses the configured database (ID {id}). Nothing was deleted.");
     if settings.cluster.folder.is_some() {
         say!("Run this command on the other nodes too, before you start them.");
@@ -131,13 +151,15 @@ fn adopt(node: &Stopped) -> Result<()> {
 fn prune(node: &Stopped, delete: bool) -> Result<()> {
     let settings = &node.settings;
     require_services(node)?;
-    let objects = open::offline(settings, async |store| {
+    let count = async |store| {
         let (database, _) = binding::open(settings, &store).await?;
         let chunks = control::open_chunks(settings, &store, database.clone()).await?;
         let objects = if delete { chunks.audit().await } else { chunks.count_unlisted().await };
         database.close().await;
         objects.context("cannot compare the object store with the database")
-    })?;
+    };
+    let objects =
+        open::offline(settings, async |store| database::with_daemons(settings, count(store)).await)?;
     match (objects, delete) {
         (0, _) => say!("The database lists every chunk in the object store."),
         (_, true) => say!("Deleted {objects} objects that the database did not list."),

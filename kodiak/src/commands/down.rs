@@ -12,7 +12,7 @@ use kodiak_node::config::host_folder as joined;
 use kodiak_node::config::layers::salvage;
 use kodiak_node::config::roles::Role;
 use kodiak_node::config::settings::Settings;
-use kodiak_node::config::{data, running};
+use kodiak_node::config::{data, managed, running};
 use kodiak_node::operator;
 use kodiak_node::output::{complain, say};
 
@@ -32,7 +32,7 @@ pub struct Down {
     /// Data directory. Default: `$XDG_DATA_HOME/kodiak` or `~/.local/share/kodiak`.
     #[arg(long, env = "KODIAK_DATA")]
     data: Option<PathBuf>,
-    /// Leave servers and their networks running, for a restart or an upgrade. Without this, guests are shut down, and
+    /// Leave servers, their networks and the managed database running, for a restart or an upgrade. Without this, guests are shut down, and
     /// start again with the next `kodiak up`.
     #[arg(long)]
     keep_guests: bool,
@@ -84,6 +84,9 @@ pub fn run(arguments: Down) -> Result<()> {
         }
         operator::runtime()?.block_on(host.stop()).context("cannot stop libvirt and OVN")?;
     }
+    if !arguments.keep_guests {
+        stop_database(&folder)?;
+    }
     if !arguments.keep_guests
         && let Some(exports) = exports_folder(&folder)
     {
@@ -102,6 +105,12 @@ pub fn run(arguments: Down) -> Result<()> {
         false => say!("Kodiak is not running in {}.", folder.display()),
     }
     Ok(())
+}
+
+fn stop_database(folder: &Path) -> Result<()> {
+    let configured = salvage::settings(folder).as_ref().and_then(managed::folder);
+    let database = configured.map_or_else(|| managed::default_folder(folder), Ok)?;
+    operator::runtime()?.block_on(kodiak_node::database::stop(&database))
 }
 
 /// A mistake in the configuration file must not keep the operator from stopping the server.

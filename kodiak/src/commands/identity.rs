@@ -67,6 +67,10 @@ pub fn run(command: IdentityCommand) -> Result<()> {
 fn restore(folder: &Path, copy: Option<String>, from: Option<String>) -> Result<()> {
     let settings = Settings::load(&folder.join(data::CONFIG))?;
     ensure!(
+        !kodiak_node::config::managed::is_used(&settings),
+        "this node uses the managed database: see `kodiak database restore --help`"
+    );
+    ensure!(
         settings.database.url.is_none(),
         "database.url is set: restore the database with PostgreSQL's own tools"
     );

@@ -1,6 +1,6 @@
 //! `kodiak node`: machines that leave a cluster.
 
-mod abandon;
+pub(super) mod abandon;
 
 use anyhow::Result;
 use clap::Subcommand;

@@ -9,21 +9,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kodiak_service::chunks::{Chunks, ListedChunk};
-use kodiak_service::db::{Database, DatabaseSettings, Migration, Row, Value, execute, rows};
+use kodiak_service::db::{Database, DatabaseSettings, Row, Value, execute, rows};
 use kodiak_service::nbd::Device;
 use kodiak_service::values;
 
 use crate::change_log::stop_capture;
 use crate::control_plane::control::truncate_wal;
+use crate::control_plane::descriptor::MIGRATIONS;
 use crate::text::count;
 
-const SERVICES: [(&str, &[Migration]); 5] = [
-    ("identity", kodiak_identity::MIGRATIONS),
-    ("image", kodiak_image::MIGRATIONS),
-    ("volume", kodiak_volume::MIGRATIONS),
-    ("network", kodiak_network::MIGRATIONS),
-    ("compute", kodiak_compute::MIGRATIONS),
-];
 /// Leaves only finished manifests, their parents and their chunks.
 const PREPARE: &str = "
     DELETE FROM manifests WHERE until IS NOT NULL
@@ -98,7 +92,7 @@ pub struct Snapshot(pub Sqlite);
 
 impl Snapshot {
     pub async fn take(database: &Database, path: &Path) -> Result<Snapshot> {
-        database.snapshot_to(path, &SERVICES).await.context("cannot copy the database")?;
+        database.snapshot_to(path, &MIGRATIONS).await.context("cannot copy the database")?;
         let snapshot = Snapshot::open(path).await?;
         stop_capture(&snapshot.0.db).await?;
         snapshot.0.query(PREPARE, values![]).await?;
@@ -108,7 +102,7 @@ impl Snapshot {
     /// Upgrades the file to this release's schema.
     pub async fn open(path: &Path) -> Result<Snapshot> {
         let db = Database::open(&settings(path)).await?;
-        for (service, migrations) in SERVICES {
+        for (service, migrations) in MIGRATIONS {
             db.migrate_copy(service, migrations).await?;
         }
         Ok(Snapshot(Sqlite { db, path: path.to_owned() }))

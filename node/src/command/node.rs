@@ -120,6 +120,12 @@ impl Command for Replace {
     }
 }
 
+/// Removes a node that is lost, as `kodiak node remove --force` does.
+pub fn remove_lost(folder: &Path, name: &str) -> Result<()> {
+    let change = Change::Remove { name: name.to_owned(), force: true };
+    apply(folder, change, &SpaceCheck::default(), name, None).map(drop)
+}
+
 /// Makes the change, and says what has become of the node `name`, and what to do with the `leaving` one.
 fn apply(
     folder: &Path,
@@ -258,6 +264,11 @@ pub fn watch_hint(folder: &Path) -> String {
 pub fn knew(folder: &Path) -> String {
     let config = folder.join(data::CONFIG);
     match Settings::load(&config) {
+        Ok(settings) if crate::config::managed::is_used(&settings) => format!(
+            "\nThe node had the token encryption keys and the keys of the database. If you no longer control it,\n\
+             keep it off this network, and run: kodiak identity rotate{}",
+            data_option(folder)
+        ),
         Ok(Settings { identity: Some(_), .. }) => format!(
             "\nThe node had the token encryption keys and the identity database password. If you no longer \
              control it,\nchange that password, then run: kodiak identity rotate{}",

@@ -6,6 +6,7 @@ pub mod endpoints;
 pub mod host_folder;
 pub mod key_file;
 pub mod layers;
+pub mod managed;
 pub mod ports;
 pub mod public_name;
 pub mod roles;

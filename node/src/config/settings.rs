@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::config::layers::Layers;
 use crate::config::layers::shared::file::SharedFile;
 use crate::config::layers::shared::history::History;
+use crate::config::managed;
 use crate::config::roles::{self, Role, Roles};
 
 pub use audit::AuditSettings;
@@ -386,6 +387,7 @@ impl Settings {
         if let Some(file) = &mut settings.proxy.encryption.root_key {
             *file = folder.join(&*file);
         }
+        settings.database.url = settings.database.url.map(|url| managed::resolve(url, folder)).transpose()?;
         // Daemons with another working directory use it.
         settings.host.resolve(&std::path::absolute(folder.join("."))?);
         settings.tls.as_mut().map(|tls| tls.resolve_paths(folder)).transpose()?;
@@ -528,6 +530,7 @@ impl Settings {
         self.checkpoint.iter().try_for_each(|own| own.check(self))?;
         host::check_ovn_failover(self)?;
         crate::config::shared_address::check(self)?;
+        managed::check(self)?;
         let rows = self.proxy.listing_rows;
         ensure!(
             rows == 0 || rows >= MIN_LISTING_ROWS,

@@ -33,6 +33,7 @@ use crate::control_plane::binding::{NodeRecord, generation};
 use crate::control_plane::control::truncate_wal;
 use crate::control_plane::{identity, migration};
 use crate::output::complain;
+pub(crate) use managed::findings;
 pub use schedule::{State, is_enabled};
 
 /// The container of the cloud's own store, and the folder in one elsewhere.
@@ -54,6 +55,8 @@ pub struct Backups {
     segments: Option<Segments>,
     /// Where the change log continues the copy that is added next.
     position: Option<Position>,
+    /// Other nodes add copies too.
+    is_shared: bool,
 }
 
 /// What makes pieces a copy.
@@ -75,7 +78,15 @@ impl Backups {
     pub fn own(store: Arc<Store>, settings: &Settings) -> Result<Backups> {
         let segments = Some(Segments(Arc::new(Inside::new(store.clone(), change_log::CONTAINER))));
         let objects = Arc::new(Inside::new(store, PLACE));
-        Ok(Backups { objects, folder: String::new(), vault: vault(settings)?, segments, position: None })
+        let is_shared = settings.cluster.folder.is_some();
+        Ok(Backups {
+            objects,
+            folder: String::new(),
+            vault: vault(settings)?,
+            segments,
+            position: None,
+            is_shared,
+        })
     }
 
     /// Those in a store elsewhere, in a folder that only clouds with this `identity.key` have.
@@ -87,7 +98,14 @@ impl Backups {
         let key = std::fs::read_to_string(master_key(settings)?)?;
         let whose = Sha256::new().chain_update("kodiak copies of the state").chain_update(key.trim());
         let folder = format!("{PLACE}/{}/", &hex::encode(whose.finalize())[..32]);
-        Ok(Backups { objects, folder, vault, segments: None, position: None })
+        Ok(Backups {
+            objects,
+            folder,
+            vault,
+            segments: None,
+            position: None,
+            is_shared: settings.cluster.folder.is_some(),
+        })
     }
 
     /// When those were made that there are, the oldest first.
@@ -228,6 +246,9 @@ impl Backups {
             for name in &names {
                 let piece = name.strip_prefix(&prefix).and_then(|piece| piece.rsplit_once('.'));
                 let Some((time, _)) = piece else { continue };
+                if self.is_shared && may_be_in_progress(time) {
+                    continue;
+                }
                 if !exists.contains_key(time) {
                     // A missing head is evidence only if the store finds the piece.
                     let is_gone = !self.exists(&self.name(time)).await? && self.exists(name).await?;
@@ -279,6 +300,12 @@ impl Backups {
         database.close().await;
         Ok(replayed.map(|()| true)?)
     }
+}
+
+/// Whether another node may still be writing the pieces of this copy.
+fn may_be_in_progress(time: &str) -> bool {
+    const LONGEST_COPY: Duration = Duration::from_secs(6 * 3600);
+    time.parse::<Timestamp>().is_ok_and(|time| Timestamp::now() < time.after(LONGEST_COPY))
 }
 
 /// A piece opens only in its place, of its copy, with all the others.
@@ -427,6 +454,7 @@ pub async fn restore(
     Ok(if is_current { format!("{chosen} and the changes since then") } else { chosen.clone() })
 }
 
+mod managed;
 mod schedule;
 mod stale;
 #[cfg(test)]

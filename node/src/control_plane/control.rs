@@ -103,7 +103,7 @@ impl Control {
         });
         tasks.spawn(queue.clone().background(stopped.clone()));
         let (sender, backup_requests) = backup::is_enabled(settings).then(|| mpsc::channel(1)).unzip();
-        let changes = sender.clone().map(|backups| {
+        let changes = sender.clone().filter(|_| settings.database.url.is_none()).map(|backups| {
             let store = store.clone();
             let segments = Segments(Arc::new(Inside::new(store.clone(), change_log::CONTAINER)));
             let is_redundant = move || survival::is_redundant(&store.current_map());

@@ -9,6 +9,7 @@ use std::path::Path;
 use anyhow::Result;
 use futures_util::future::LocalBoxFuture;
 use kodiak_compute::ProcessRole;
+use kodiak_service::db::Migration;
 
 use crate::config::endpoints::Endpoints;
 use crate::config::ports::port_or_free;
@@ -16,6 +17,15 @@ use crate::config::settings::Settings;
 use crate::config::settings::services::{self, Address};
 use crate::control_plane::wiring::{Bound, Wiring};
 use crate::control_plane::{compute, dashboard, image, network, volume};
+
+/// The migrations of every service, which give a copy of the database its schema.
+pub(crate) const MIGRATIONS: [(&str, &[Migration]); 5] = [
+    ("identity", kodiak_identity::MIGRATIONS),
+    ("image", kodiak_image::MIGRATIONS),
+    ("volume", kodiak_volume::MIGRATIONS),
+    ("network", kodiak_network::MIGRATIONS),
+    ("compute", kodiak_compute::MIGRATIONS),
+];
 
 /// All services, in the order in which they start.
 pub const SERVICES: &[&Descriptor] =

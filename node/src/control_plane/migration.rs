@@ -18,8 +18,8 @@ use kodiak_auth::Secret;
 use kodiak_service::db::transfer::{Nul, Source, Target, TransferError};
 use kodiak_service::db::{Database, check_url};
 
-use crate::config::data;
 use crate::config::settings::Settings;
+use crate::config::{data, managed};
 use crate::control_plane::backup::beside;
 use crate::control_plane::binding::{self, NodeRecord};
 use crate::progress::Progress;
@@ -186,11 +186,11 @@ pub fn rename(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// The text of the configuration with `database.url` set. Comments and formatting are kept.
-fn with_url(config: &Path, url: &Secret) -> Result<String> {
+pub(super) fn with_url(config: &Path, url: &Secret) -> Result<String> {
     let text =
         std::fs::read_to_string(config).with_context(|| format!("cannot read {}", config.display()))?;
     let mut document: toml_edit::DocumentMut = text.parse()?;
     let section = document.entry("database").or_insert(toml_edit::table());
-    section["url"] = toml_edit::value(url.expose());
+    section["url"] = toml_edit::value(managed::portable(url).expose());
     Ok(document.to_string())
 }

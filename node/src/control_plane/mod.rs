@@ -13,6 +13,7 @@ pub mod identity;
 pub(crate) mod image;
 pub(crate) mod insiders;
 pub(crate) mod listeners;
+pub mod managed;
 pub mod migration;
 pub(crate) mod network;
 pub(crate) mod state;

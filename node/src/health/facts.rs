@@ -98,6 +98,7 @@ impl Monitor {
             kodiak_proxy::overload::last_full_backlog(),
             Instant::now(),
         ));
+        facts.findings.extend(crate::control_plane::backup::findings());
         facts.findings.extend(moves::failed_transition(node.store));
         facts.findings.extend(crate::cleanup::blocks::findings(node.store));
         if node.store.has_failing_folds() {

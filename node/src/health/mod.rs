@@ -6,6 +6,7 @@ mod cloud;
 mod disks;
 mod empty_rings;
 mod facts;
+mod failover;
 mod gather;
 mod limited_keys;
 pub mod margin;

@@ -1,4 +1,4 @@
-//! Whether reads and writes of objects go on if a node stops now.
+//! Whether reads and writes of objects, the database, the routers and the shared address go on if a node stops now.
 
 use std::collections::BTreeSet;
 
@@ -6,6 +6,7 @@ use kodiak_storage_api::{Mode, Placement, Protection};
 use serde::Serialize;
 
 use super::Node;
+use super::failover::Failover;
 use super::replicas::{Device, Inventory, Replicas, can_survey};
 use crate::local::Status;
 use crate::text::count;
@@ -141,6 +142,8 @@ pub fn may_stop(placement: &Placement, nodes: &[Node], name: &str) -> StopVerdic
     if reasons.is_empty() && is_last_proxy(nodes, name) {
         reasons.push("No other node with the proxy role is ready for S3 and Swift requests.".into());
     }
+
+    reasons.extend(Failover::of(nodes).reasons_to_keep(name));
 
     let may_stop = reasons.is_empty();
     if !may_stop {

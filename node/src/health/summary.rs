@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use self::classes::Class;
 use super::facts::Gathered;
+use super::failover::Failover;
 use super::margin::{Margin, Margins, margins};
 use super::moves::{self, Move};
 use super::{Disk, Node, Pool, Transfers, agreement, cloud, disks, pools};
@@ -97,7 +98,7 @@ pub struct Summary {
     nodes: Count,
     devices: Count,
     policies: Vec<PolicyLayout>,
-    /// Counts volumes and the disks of servers too.
+    /// Also counts volumes, the disks of servers, the database, the routers and the shared address.
     may_fail: Margins,
     objects_may_fail: Margins,
     unavailable_partitions: usize,
@@ -111,6 +112,8 @@ pub struct Summary {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     moves: Vec<Move>,
     checkpoint: Option<CheckpointState>,
+    #[serde(flatten)]
+    failover: Failover,
     needs_recovery_kit: bool,
     /// The most severe first.
     pub(crate) findings: Vec<Finding>,
@@ -172,6 +175,7 @@ impl Summary {
             checkpoint: reports()
                 .filter_map(|it| it.checkpoint.clone())
                 .max_by_key(|it| (it.ended, it.running_seconds)),
+            failover: Failover::of(nodes),
             needs_recovery_kit: reminder.is_some(),
             findings: Vec::new(),
             advice: Vec::new(),
@@ -185,6 +189,8 @@ impl Summary {
         summary.add_objects();
         summary.add_layout(placement, nodes);
         summary.add_all(Code::WEAK_METADATA, Shortfall::advice(folder, settings)?);
+        summary.failover.limit(&mut summary.may_fail);
+        summary.findings.extend(summary.failover.findings());
         summary.add_facts(Gathered::from_nodes(settings, nodes)?);
         summary
             .add_all(Code::CHECKPOINT_FAILING, summary.checkpoint.as_ref().and_then(CheckpointState::advice));

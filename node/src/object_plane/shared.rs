@@ -14,7 +14,7 @@ use super::template::Template;
 use crate::config::layers::inherited::Overridden;
 use crate::config::ports::port_or_free;
 use crate::config::settings::Settings;
-use crate::config::{data, key_file};
+use crate::config::{data, key_file, managed};
 
 /// Precedes the [`Template`] in hex digits, on the last line.
 const TEMPLATE: &str = "\n#join ";
@@ -67,7 +67,7 @@ impl SharedIdentity {
             return Ok(None);
         }
         let master_key = Secret::new(read_key(&own.master_key)?);
-        Ok(Some(SharedIdentity::new(database.clone(), master_key, own.clone())))
+        Ok(Some(SharedIdentity::new(managed::portable(database), master_key, own.clone())))
     }
 
     /// With the settings of one member, but for what is its own.

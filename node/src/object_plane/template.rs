@@ -12,11 +12,11 @@ use kodiak_service::queue::QueueSettings;
 use kodiak_storage_node::repair::RepairSettings;
 use serde::{Deserialize, Serialize};
 
-use crate::config::key_file;
 use crate::config::layers::inherited::{Overridden, has_own_root_key};
 use crate::config::ports::place_on_member;
 use crate::config::settings::{AdminKeySettings, ForwardingSettings, ProxySettings, Settings};
 use crate::config::shared_volumes::cluster_wide;
+use crate::config::{key_file, managed};
 
 /// It holds secrets. Unknown keys at this level are ignored, so that a later release can add some.
 #[derive(Serialize, Deserialize)]
@@ -62,18 +62,19 @@ struct ControlPlane {
 impl Template {
     /// Takes them from a member's configuration.
     pub fn of(settings: &Settings) -> Template {
-        let control_plane = settings.database.url.clone().map(|database| ControlPlane {
-            database,
-            queue: settings.queue.clone(),
-            chunks: settings.chunks.clone(),
-            checkpoint: settings.checkpoint.clone(),
-            image: settings.image.clone().map(|own| kodiak_image::Settings { nbd: None, ..own }),
-            image_catalogue: settings.image_catalogue.clone(),
-            volume: settings.volume.as_ref().map(cluster_wide),
-            volume_storage_policy: settings.volume_storage_policy.clone(),
-            dashboard: settings.dashboard.clone(),
-            sso: settings.sso.clone(),
-        });
+        let control_plane =
+            settings.database.url.as_ref().map(managed::portable).map(|database| ControlPlane {
+                database,
+                queue: settings.queue.clone(),
+                chunks: settings.chunks.clone(),
+                checkpoint: settings.checkpoint.clone(),
+                image: settings.image.clone().map(|own| kodiak_image::Settings { nbd: None, ..own }),
+                image_catalogue: settings.image_catalogue.clone(),
+                volume: settings.volume.as_ref().map(cluster_wide),
+                volume_storage_policy: settings.volume_storage_policy.clone(),
+                dashboard: settings.dashboard.clone(),
+                sso: settings.sso.clone(),
+            });
         let mut template = Template {
             uses_sqlite: control_plane.is_none() && settings.has_services(),
             uses_tls: settings.tls.is_some(),

@@ -1,15 +1,17 @@
 //! What a node says about its health, to commands and to other members. It is JSON, so later releases can add fields.
 
 mod checkpoint;
+mod failover;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use kodiak_storage_api::Tree;
 use serde::{Deserialize, Serialize};
 
 use crate::finding::{Code, Finding};
 pub use checkpoint::CheckpointState;
+pub use failover::{DatabaseState, Replication, RouterState, Standby};
 
 /// The part of a node's health that releases up to e5b74ca do not report.
 #[derive(Default, Serialize, Deserialize)]
@@ -63,6 +65,12 @@ pub struct Report {
     pub holds_blocks: Option<bool>,
     /// `None` without `cluster.address`.
     pub address: Option<AddressState>,
+    /// `None` unless the node runs services on PostgreSQL, or takes part in the managed database.
+    pub database: Option<DatabaseState>,
+    /// `None` unless the node is a cluster member that runs the built-in OVN, or could.
+    pub routers: Option<RouterState>,
+    /// The node's own address for cluster traffic.
+    pub ip: Option<IpAddr>,
 }
 
 impl Report {

@@ -59,6 +59,10 @@ pub struct RunningNode {
     pub root_key: Arc<RootKey>,
     pub time: Arc<Timekeeper>,
     pub losses: LossWatch,
+    /// `None` unless the node uses PostgreSQL.
+    pub(crate) database: Option<crate::database::Watcher>,
+    /// Set while the network service runs.
+    pub host: parking_lot::Mutex<Option<kodiak_host::Host>>,
     pub witness: Arc<Witness>,
     pub inventory: parking_lot::Mutex<Inventory>,
     pub membership: Option<Arc<Membership>>,

@@ -9,10 +9,11 @@ use rustix::fs::StatVfsMountFlags;
 use super::RunningNode;
 use crate::config::roles::Role;
 use crate::control_plane::state::State;
+use crate::database::Watcher;
 use crate::disks;
 use crate::finding::{Code, Finding};
 use crate::lifecycle::is_cut_off;
-use crate::report::Report;
+use crate::report::{Report, RouterState};
 
 /// With less, the database and the configuration may soon fail to be written.
 const MIN_STATE_SPACE: u64 = 16 << 20;
@@ -75,6 +76,27 @@ impl RunningNode {
         findings
     }
 
+    fn routers(&self) -> Option<RouterState> {
+        let cluster = &self.health.settings().cluster;
+        let host = self.host.lock().clone().filter(kodiak_host::Host::needs_builtin_ovn);
+        let running = host.filter(|host| *host.started().borrow());
+        // Without failover, OVN starts with the first server, and nothing depends on it before.
+        if cluster.folder.is_none() || !cluster.ovn_failover && running.is_none() {
+            return None;
+        }
+
+        let obstacle = match &running {
+            _ if self.control_plane.borrow().problem().is_some() => Some("its control plane is down"),
+            None => Some("its OVN has not started. Run `kodiak doctor` there"),
+            Some(_) => None,
+        };
+        Some(RouterState {
+            has_failover: cluster.ovn_failover,
+            is_active: running.is_some_and(|host| host.holds_ovn_lease()),
+            obstacle: obstacle.map(str::to_owned),
+        })
+    }
+
     /// Returns at once.
     pub fn report(&self) -> Report {
         let findings = self.findings();
@@ -115,6 +137,9 @@ impl RunningNode {
             lacks_proxy: !self.roles.has(Role::Proxy),
             holds_blocks: Some(self.losses.store.holds_blocks()),
             address: self.address.state(self.address_fitness()),
+            database: self.database.as_ref().map(Watcher::state),
+            routers: self.routers(),
+            ip: self.health.settings().cluster.listen.map(|address| address.ip()),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }

@@ -159,7 +159,8 @@ impl Environment<'_> {
         } else {
             start_volume_worker(listeners, &mut wiring).await?;
         }
-        let Wiring { compute, volumes, mut tasks, .. } = wiring;
+        let Wiring { compute, volumes, networks, host, mut tasks, .. } = wiring;
+        *self.running.host.lock() = networks.map(|_| host);
         if has_api {
             let reloaded = self.running.reloader.settings();
             if let Some(checkpoints) = Checkpoints::new(settings, &reloaded, self.folder, control)? {

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 /// Crate, and which of ours it may import.
-const ALLOWED: [(&str, &[&str]); 31] = [
+const ALLOWED: [(&str, &[&str]); 32] = [
     ("kodiak-fs", &[]),
     ("kodiak-ring", &["kodiak-fs"]),
     ("kodiak-auth", &[]),
@@ -42,6 +42,7 @@ const ALLOWED: [(&str, &[&str]); 31] = [
     ("kodiak-image", &["kodiak-listener", "kodiak-service"]),
     ("kodiak-volume", &["kodiak-fs", "kodiak-auth", "kodiak-blocks", "kodiak-service"]),
     ("kodiak-host", &["kodiak-fs", "kodiak-listener"]),
+    ("kodiak-postgres", &["kodiak-fs", "kodiak-host", "kodiak-listener"]),
     ("kodiak-network", &["kodiak-host", "kodiak-service"]),
     ("kodiak-tunnel", &["kodiak-blocks", "kodiak-host", "kodiak-sql"]),
     (
@@ -75,6 +76,7 @@ const ALLOWED: [(&str, &[&str]); 31] = [
             "kodiak-launch",
             "kodiak-listener",
             "kodiak-network",
+            "kodiak-postgres",
             "kodiak-proxy",
             "kodiak-ring",
             "kodiak-service",

@@ -41,6 +41,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "traffic",
             "diagnosis",
             "address",
+            "database",
         ],
     ),
     ("planes", &["object_plane", "observe", "recovery", "control_plane"]),

@@ -12,7 +12,11 @@ pub(super) fn found(facts: &Facts) -> Step {
     match &facts.view {
         // That includes another node's cluster, which a leftover marker must not duplicate.
         Some(view) if view.membership.is_some() => Step::EndFounding,
-        Some(_) => Step::SetMembership(Membership { members: vec![facts.roster.own.member()], version }),
+        Some(_) => Step::SetMembership(Membership {
+            members: vec![facts.roster.own.member()],
+            version,
+            source: None,
+        }),
         None if facts.local.runs_etcd => Step::Report("etcd is starting".into()),
         None => facts.if_able(Step::FoundEtcd),
     }
@@ -24,6 +28,10 @@ pub(super) fn step(facts: &Facts) -> Option<Step> {
     let own = &facts.roster.own;
     if let Some(removed) = membership.members.iter().find(|member| facts.roster.has_removed(member)) {
         return Some(Step::SetMembership(membership.without(removed.id)));
+    }
+
+    if membership.source == Some(own.id) {
+        return Some(Step::AdoptOwnData);
     }
 
     match own.standing {
@@ -58,7 +66,8 @@ pub(super) fn commits(facts: &Facts) -> Option<Step> {
     let wanted = config::shared(commits);
     let differs = |current: &serde_json::Value| {
         let modes = ["synchronous_mode", "synchronous_mode_strict"];
-        modes.iter().any(|key| current[key] != wanted[key]) || view.is_led_by(&facts.roster.own) && *current != wanted
+        modes.iter().any(|key| current[key] != wanted[key])
+            || view.is_led_by(&facts.roster.own) && *current != wanted
     };
     if view.config.as_ref().is_none_or(differs) {
         return Some(Step::SetCommits(commits));

@@ -47,6 +47,8 @@ pub(crate) struct Local {
     pub data: Option<Data>,
     pub has_old_data: bool,
     pub is_full: bool,
+    /// 0 if PostgreSQL is not installed.
+    pub newest_version: u32,
     /// Why this machine cannot run the daemons.
     pub obstacle: Option<String>,
 }
@@ -70,6 +72,8 @@ pub(crate) enum Step {
     SetCommits(Commits),
     /// Makes the member with this label the only one that may become the primary.
     SetCandidate(String),
+    /// Makes this member's data the database, and lets the others start again.
+    AdoptOwnData,
     /// Starts a new etcd cluster with this node alone.
     FoundEtcd,
     EndFounding,

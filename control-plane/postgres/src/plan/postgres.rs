@@ -21,6 +21,13 @@ pub(super) fn step(facts: &Facts) -> Option<Step> {
     if !facts.is_member() {
         return local.runs_patroni.then_some(Step::StopPostgres);
     }
+    if let Some(source) = facts.membership.source {
+        return (source != facts.roster.own.id && local.runs_patroni).then_some(Step::StopPostgres);
+    }
+    if local.data.and_then(|data| data.version).is_some_and(|version| version < facts.membership.version) {
+        // The database has been upgraded.
+        return facts.primary.is_some().then(|| facts.if_able(Step::RetireData));
+    }
     if let Some(problem) = wrong_data(facts, view) {
         return Some(Step::Report(problem));
     }
@@ -41,7 +48,8 @@ fn wrong_data(facts: &Facts, view: &View) -> Option<String> {
     };
     let is_foreign = data.system_id.zip(view.system_id).is_some_and(|(own, shared)| own != shared);
     is_foreign.then(|| {
-        "database/postgres holds another database. Move that folder away, and the node takes a new copy".to_owned()
+        "database/postgres holds another database. Move that folder away, and the node takes a new copy"
+            .to_owned()
     })
 }
 
@@ -71,7 +79,8 @@ fn start(facts: &Facts, view: &View) -> Option<Step> {
 }
 
 fn while_running(facts: &Facts, view: &View) -> Option<Step> {
-    let stays = |label: &str| view.node(&facts.roster, label).is_some_and(|it| it.standing != Standing::Leaving);
+    let stays =
+        |label: &str| view.node(&facts.roster, label).is_some_and(|it| it.standing != Standing::Leaving);
     let has_successor = view.synchronous().into_iter().any(stays);
     let must_hand_over = match &view.leader {
         Some(_) if view.is_led_by(&facts.roster.own) => {

@@ -14,15 +14,24 @@ fn label(id: u32) -> String {
 }
 
 fn membership(ids: &[u32]) -> Membership {
-    Membership { members: ids.iter().map(|id| node(*id).member()).collect(), version: 15 }
+    Membership { members: ids.iter().map(|id| node(*id).member()).collect(), version: 15, source: None }
 }
 
 fn etcd_member(id: u32) -> EtcdMember {
-    EtcdMember { id: id.to_string(), name: label(id), peer_urls: vec![node(id).peer_url()], is_learner: false }
+    EtcdMember {
+        id: id.to_string(),
+        name: label(id),
+        peer_urls: vec![node(id).peer_url()],
+        is_learner: false,
+    }
 }
 
 fn stream(id: u32) -> Stream {
-    Stream { application_name: Some(label(id)), state: Some("streaming".into()), sync_state: Some("sync".into()) }
+    Stream {
+        application_name: Some(label(id)),
+        state: Some("streaming".into()),
+        sync_state: Some("sync".into()),
+    }
 }
 
 /// As node `own` of four sees it: n1 is the primary, n2 and n3 are its standbys, and n4 is no member.
@@ -238,4 +247,19 @@ fn a_hung_etcd_is_stopped() {
     let mut facts = healthy(2);
     facts.durations.etcd_stuck = etcd::MAX_STUCK;
     assert_eq!(plan(&facts), [Step::StopEtcd]);
+}
+
+#[test]
+fn standbys_stop_for_an_upgrade_and_keep_their_data_until_the_new_primary_runs() {
+    let mut facts = healthy(2);
+    facts.membership.source = Some(1);
+    assert_eq!(plan(&facts), [Step::StopPostgres]);
+
+    facts.stop_postgres();
+    assert_eq!(plan(&facts), []);
+
+    facts.membership = Membership { version: 17, ..membership(&[1, 2, 3]) };
+    facts.shared().system_id = Some(8);
+    assert_eq!(plan(&Facts { primary: None, ..facts.clone() }), []);
+    assert_eq!(plan(&facts), [Step::RetireData]);
 }

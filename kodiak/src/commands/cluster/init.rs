@@ -12,12 +12,13 @@ use kodiak_cluster::{
     ClusterId, Founding, Home, KeyDigest, Member, MemberDevice, MemberState, Mode, Policy, RingFile,
 };
 use kodiak_node::config::settings::Settings;
-use kodiak_node::config::{data, key_file};
+use kodiak_node::config::{data, key_file, managed};
 use kodiak_node::control_plane::descriptor::{NewService, SERVICES};
 use kodiak_node::disks;
 use kodiak_node::layout;
 use kodiak_node::object_plane::member;
 use kodiak_node::object_plane::shared::SharedIdentity;
+use kodiak_node::operator;
 use kodiak_node::output::say;
 use kodiak_node::text::count;
 use kodiak_ring::RingBuilder;
@@ -57,7 +58,8 @@ pub struct Init {
     #[arg(long, default_value_t = 0)]
     min_part_hours: u32,
     /// URL of an empty PostgreSQL database that all nodes can reach: postgres://USER:PASSWORD@HOST/NAME.
-    /// Enables identity, images, volumes and the dashboard on every node. Without it, the cluster serves only
+    /// With `managed`, Kodiak runs PostgreSQL itself on up to three nodes.
+    /// Either enables identity, images, volumes and the dashboard on every node. Without it, the cluster serves only
     /// Swift and S3.
     #[arg(long, env = "KODIAK_DATABASE", hide_env_values = true)]
     database: Option<String>,
@@ -143,6 +145,10 @@ fn create(arguments: Init) -> Result<()> {
         Some(database) => add_control_plane(&folder, Secret::new(database), &mut settings)?,
         None => WITHOUT_DATABASE.to_owned(),
     };
+    if managed::is_used(&settings) {
+        managed::check(&settings)?;
+        operator::runtime()?.block_on(kodiak_node::database::create(&managed::default_folder(&folder)?))?;
+    }
     data::write_settings(&folder, &settings)?;
     drop(lock);
     let shown = folder.display();

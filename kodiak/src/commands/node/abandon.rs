@@ -39,6 +39,15 @@ pub struct Abandon {
     data: Option<PathBuf>,
 }
 
+/// Takes lost nodes out of the cluster, whether or not the others are a quorum.
+pub fn remove_lost(folder: &Path, names: &[String]) -> Result<()> {
+    let map = Operator::open(folder)?.map().clone();
+    if map.voters().filter(|voter| !names.contains(&voter.name)).count() < map.majority() {
+        return run(Abandon { names: names.to_vec(), force: true, data: Some(folder.to_owned()) });
+    }
+    names.iter().try_for_each(|name| kodiak_node::command::node::remove_lost(folder, name))
+}
+
 /// Announces a map without the named nodes. Once one node has it, heartbeats carry it to the rest.
 pub fn run(arguments: Abandon) -> Result<()> {
     let Abandon { mut names, force, data } = arguments;

@@ -17,6 +17,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::{Backups, beside, vault};
 use crate::change_log::{ChangeLog, Position};
+use crate::config::managed;
 use crate::config::roles::Role;
 use crate::config::settings::Settings;
 
@@ -27,8 +28,7 @@ const RETRY: Duration = Duration::from_secs(120);
 pub fn is_enabled(settings: &Settings) -> bool {
     let Settings { database, cluster, identity, roles, .. } = settings;
     database.copy_every > 0
-        && database.url.is_none()
-        && cluster.folder.is_none()
+        && (managed::is_used(settings) || database.url.is_none() && cluster.folder.is_none())
         && identity.is_some()
         && roles.has(Role::Api)
 }
@@ -57,6 +57,13 @@ impl State {
         mut stop: watch::Receiver<bool>,
     ) {
         let settings = &self.settings;
+        if managed::is_used(settings) && is_enabled(settings) {
+            tokio::select! {
+                _ = stop.changed() => {}
+                () = self.keep_managed_backups(requests) => {}
+            }
+            return;
+        }
         if settings.database.copy_every == 0 || settings.database.url.is_some() {
             return;
         }
@@ -127,14 +134,7 @@ impl State {
         replaces: Option<&str>,
         stored: &mut Option<Position>,
     ) -> Result<Option<String>> {
-        let mut backups = match name {
-            Some(name) => {
-                // This handle refuses to write to an empty mount point.
-                let objects = self.chunks.external_store(name)?;
-                Backups { objects, ..Backups::elsewhere(name, &self.settings)? }
-            }
-            None => Backups::own(self.store.clone(), &self.settings)?,
-        };
+        let mut backups = self.backups_in(name)?;
         let openrc = match &self.openrc {
             Some(path) => read_to_string(path).await.ok(),
             None => None,
@@ -160,6 +160,14 @@ impl State {
         metrics::gauge!("kodiak_state_copied_seconds", &Vec::from_iter(label))
             .set(Timestamp::now().0 as f64 / 1e6);
         Ok(time)
+    }
+
+    /// The copies in an external store, or in the cloud's own.
+    pub(super) fn backups_in(&self, name: Option<&str>) -> Result<Backups> {
+        let Some(name) = name else { return Backups::own(self.store.clone(), &self.settings) };
+        // This handle refuses to write to an empty mount point.
+        let objects = self.chunks.external_store(name)?;
+        Ok(Backups { objects, ..Backups::elsewhere(name, &self.settings)? })
     }
 
     /// The database as it is now, in a file that is gone when it is closed. One after the other.

@@ -24,6 +24,7 @@ impl Rig {
     fn new(folder: &str) -> Rig {
         let (objects, vault) = (Arc::new(MemoryObjects::default()), Vault::new(&[1; 32]));
         let backups = Backups {
+            is_shared: false,
             objects: objects.clone(),
             folder: folder.into(),
             vault,

@@ -5,6 +5,7 @@ use std::fmt;
 use bytesize::ByteSize;
 
 use super::{Class, Count, Health, Repair, Space, Summary, used_percent};
+use crate::finding::{Code, Finding, Severity};
 use crate::health::margin::{Margin, Margins};
 use crate::health::{Transfers, moves};
 use crate::text::count;
@@ -14,6 +15,10 @@ const MAX_FINDINGS: usize = 10;
 
 fn tolerance(margins: &Margins) -> String {
     format!("{} without an outage, {} without data loss", margins.without_outage, margins.without_data_loss)
+}
+
+fn risks_data(finding: &Finding) -> bool {
+    finding.severity == Severity::Unprotected && !finding.is(Code::NO_FAILOVER)
 }
 
 impl fmt::Display for Margin {
@@ -78,6 +83,9 @@ impl Summary {
     pub(crate) fn lines(&self) -> Vec<(&'static str, String)> {
         let Summary { health, nodes, devices, may_fail, space, repair, objects, .. } = self;
         let verdict = match (health, self.unavailable_partitions) {
+            (Health::Unprotected, _) if !self.findings.iter().any(risks_data) => {
+                format!("{health}: everything works, but one failed node would stop a service")
+            }
             (Health::Unprotected, _) => {
                 format!("{health}: everything works, but one failed disk would lose data")
             }
@@ -97,6 +105,7 @@ impl Summary {
             let pending = if objects.check_pending { "; a check is pending" } else { "" };
             lines.extend(self.policies.iter().map(|policy| ("Policy", policy.to_string())));
             lines.extend(self.classes.iter().map(|class| ("Class", class.to_string())));
+            lines.extend(self.failover.lines());
             lines.extend([
                 ("May fail", may_fail),
                 ("Space", space.to_string()),

@@ -1,0 +1,49 @@
+//! The operator's procedures for the managed database. Each can be repeated after an interruption.
+
+pub mod adoption;
+pub mod recovery;
+pub mod upgrade;
+
+use anyhow::{Context, Result};
+use kodiak_postgres::Status;
+
+use crate::config::settings::Settings;
+use crate::database::Managed;
+use crate::operator::Operator;
+use crate::report::DatabaseState;
+
+/// Another node of the cluster.
+struct Peer {
+    name: String,
+    is_up: bool,
+    database: Option<DatabaseState>,
+}
+
+impl Peer {
+    fn status(&self) -> Option<&Status> {
+        match &self.database {
+            Some(DatabaseState::Managed(status)) => Some(status),
+            _ => None,
+        }
+    }
+}
+
+/// Every node that has started, including this one. Blocks.
+fn peers(operator: &Operator) -> Vec<Peer> {
+    let statuses = operator.statuses();
+    let reports = operator.skipping_failed(&statuses).reports();
+    let members = operator.map().members.iter().zip(statuses).zip(reports);
+    let peers = members.filter(|((member, _), _)| member.has_started() && !member.is_vacant());
+    peers
+        .map(|((member, status), report)| Peer {
+            name: member.name.clone(),
+            is_up: status.is_ok(),
+            database: report.database,
+        })
+        .collect()
+}
+
+fn require_managed(settings: &Settings) -> Result<Managed> {
+    Managed::of(settings)
+        .context("this node does not use the managed database: database.url is not \"managed\"")
+}

@@ -1,0 +1,94 @@
+//! The verdicts on the routers and the shared address. One node serves each, and any able node can take over.
+
+use serde::Serialize;
+
+use super::{Part, Reports, Verdict, standbys_on};
+use crate::finding::Code;
+use crate::health::margin::Margin;
+use crate::text::printable;
+
+#[derive(Serialize)]
+pub(super) struct Roles {
+    active: Option<String>,
+    standbys: Vec<String>,
+}
+
+/// What one node says.
+struct Candidate<'a> {
+    node: &'a str,
+    is_active: bool,
+    obstacle: Option<&'a str>,
+}
+
+/// The words and codes of one part.
+struct Subject {
+    name: String,
+    /// The finding when no node serves it.
+    down: Code,
+    /// How to get a standby.
+    cure: &'static str,
+}
+
+pub(super) fn routers(reports: &Reports<'_>) -> Option<Part<Roles>> {
+    let states = || reports.iter().filter_map(|(node, report)| Some((*node, report.routers.as_ref()?)));
+    let candidates = states().map(|(node, state)| Candidate {
+        node,
+        is_active: state.is_active,
+        obstacle: state.obstacle.as_deref(),
+    });
+    let cure = if states().any(|(_, state)| state.has_failover) {
+        "Add a machine with `kodiak setup`, or start one that is down"
+    } else {
+        "Set cluster.ovn_failover on several nodes"
+    };
+    let subject = Subject { name: "the routers and floating IPs".into(), down: Code::ROUTERS_DOWN, cure };
+    assess(&subject, &Vec::from_iter(candidates))
+}
+
+pub(super) fn address(reports: &Reports<'_>) -> Option<Part<Roles>> {
+    let states = || reports.iter().filter_map(|(node, report)| Some((*node, report.address.as_ref()?)));
+    let ip = states().next()?.1.ip;
+    let candidates = states().map(|(node, state)| Candidate {
+        node,
+        is_active: state.is_holder,
+        obstacle: state.obstacle.as_deref(),
+    });
+    let cure = "Add a machine with `kodiak setup`, or start one that is down";
+    let subject = Subject { name: format!("the address {ip}"), down: Code::ADDRESS_DOWN, cure };
+    let mut part = assess(&subject, &Vec::from_iter(candidates))?;
+    part.verdict.line = format!("{ip} {}", part.verdict.line);
+    Some(part)
+}
+
+fn assess(Subject { name, down, cure }: &Subject, candidates: &[Candidate<'_>]) -> Option<Part<Roles>> {
+    candidates.first()?;
+    let active = candidates.iter().find(|it| it.is_active).map(|it| it.node.to_owned());
+    let standbys = candidates.iter().filter(|it| !it.is_active && it.obstacle.is_none());
+    let standbys: Vec<String> = standbys.map(|it| it.node.to_owned()).collect();
+
+    // These parts keep no state that a disk could lose.
+    let spare = if active.is_some() { standbys.len() } else { 0 };
+    let mut verdict =
+        Verdict { without_outage: Some(Margin { disks: usize::MAX, nodes: spare }), ..Verdict::default() };
+    for Candidate { node, obstacle, .. } in candidates.iter().filter(|it| !it.is_active) {
+        let message = obstacle.map(|it| format!("Node {node} cannot take over {name}: {}.", printable(it)));
+        verdict.findings.extend(message.map(|it| Code::STANDBY_UNREADY.finding(it)));
+    }
+
+    match &active {
+        None => {
+            verdict.line = "on no node".to_owned();
+            verdict.findings.push(down.finding(format!("No node serves {name}.")));
+        }
+        Some(node) => verdict.line = format!("on {node}, {}", standbys_on(&standbys)),
+    }
+    if let Some(node) = active.as_ref().filter(|_| standbys.is_empty()) {
+        verdict.needs.insert(node.clone(), format!("No other node can take over {name}."));
+        if candidates.len() == 1 {
+            verdict
+                .findings
+                .push(Code::NO_FAILOVER.finding(format!("Only {node} can serve {name}. {cure}.")));
+        }
+    }
+    Some(Part { roles: Roles { active, standbys }, verdict })
+}
