@@ -1,11 +1,12 @@
 //! Examines a database without changing it, since it may be another cloud's.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kodiak_service::chunks::{find_space, has_own_chunks};
 use kodiak_service::db::{Database, row};
 use kodiak_service::values;
 use kodiak_service::vault::Vault;
 
+use super::moved;
 use crate::config::settings::Settings;
 use crate::placement::CURE;
 
@@ -42,6 +43,12 @@ async fn examine(settings: &Settings, database: &Database) -> Result<Contents> {
         "the database in database.url is an unfinished copy. Run `kodiak database migrate` again, or remove \
          database.url to keep using SQLite"
     );
+    if let Some(node) = moved::destination(database).await? {
+        bail!(
+            "node {node} has moved the database in database.url to the managed database. Stop this node, and run \
+             `kodiak database migrate --to managed`"
+        );
+    }
     let id = find_space(database).await?;
     let has_chunks = id.is_some() && has_own_chunks(database).await?;
     Ok(Contents { id, has_chunks, matches_key: matches_key(settings, database).await? })

@@ -10,6 +10,7 @@
 mod contents;
 pub(crate) mod generation;
 pub(crate) mod history;
+pub(crate) mod moved;
 mod records;
 mod refusal;
 mod verdict;

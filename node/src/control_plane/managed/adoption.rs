@@ -7,24 +7,18 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use kodiak_auth::Secret;
+use kodiak_service::db::Database;
 use kodiak_service::db::transfer::Nul;
-use kodiak_service::db::{Database, execute, row};
-use kodiak_service::values;
 
 use super::{peers, require_managed};
 use crate::config::settings::Settings;
 use crate::config::{data, managed};
 use crate::control_plane::backup::beside;
-use crate::control_plane::binding;
+use crate::control_plane::binding::{self, moved};
 use crate::control_plane::descriptor::MIGRATIONS;
 use crate::control_plane::migration::{self, Migration, Moved};
 use crate::database;
 use crate::operator::{self, Operator};
-
-/// A version of the `service` migrations that no release knows.
-const MOVED: i64 = 1_000_001;
-/// Precedes the name of the node that has the copy, in a second row.
-const MOVED_TO: &str = "moved to the managed database of ";
 
 pub enum Outcome {
     Copied(Moved),
@@ -84,11 +78,11 @@ fn leave_external(folder: &Path, settings: &Settings) -> Result<Option<String>> 
     let own = &settings.cluster.node;
     let copy = beside(&settings.database.file, "moving");
 
-    let node = match runtime.block_on(moved_to(&external))? {
+    let node = match runtime.block_on(moved::destination(&external))? {
         Some(node) => node,
         None => {
             require_stopped_peers(folder)?;
-            runtime.block_on(copy_and_mark(settings, &copy))?;
+            runtime.block_on(copy_and_mark(folder, settings, &copy))?;
             own.clone()
         }
     };
@@ -109,38 +103,20 @@ fn require_stopped_peers(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn moved_to(external: &Database) -> Result<Option<String>> {
-    ensure!(external.has_table("migrations").await?, "the database in database.url is empty");
-    let sql = "SELECT service FROM migrations WHERE version = $1 AND service <> 'service'";
-    let Some(found) = row(&mut *external.read().await?, sql, values![MOVED]).await? else { return Ok(None) };
-    Ok(Some(found.get::<String>("service")?.trim_start_matches(MOVED_TO).to_owned()))
-}
-
-async fn copy_and_mark(settings: &Settings, copy: &Path) -> Result<()> {
+async fn copy_and_mark(folder: &Path, settings: &Settings, copy: &Path) -> Result<()> {
     let file = &settings.database.file;
     ensure!(!file.exists(), "{} is not in use, but is in the way. Move it elsewhere", file.display());
     // Whatever can refuse the move comes before the mark.
-    let data = file.parent().context("database.file has no folder")?;
-    database::create(&managed::default_folder(data)?).await?;
     binding::history::compare_with_node(settings).await?;
     let external = binding::open_for_command(settings).await?;
+    database::create(&managed::default_folder(folder)?).await?;
 
     let _ = std::fs::remove_file(copy);
     external.snapshot_to(copy, &MIGRATIONS).await.context("cannot copy the database")?;
     std::fs::File::open(copy)?.sync_all()?;
-    std::fs::File::open(data)?.sync_all()?;
+    std::fs::File::open(copy.parent().unwrap_or(folder))?.sync_all()?;
 
-    // The primary key lets only one node do this.
-    let mut db = external.write().await?;
-    for service in ["service".to_owned(), format!("{MOVED_TO}{}", settings.cluster.node)] {
-        execute(
-            &mut db,
-            "INSERT INTO migrations (service, version) VALUES ($1, $2)",
-            values![service, MOVED],
-        )
-        .await?;
-    }
-    db.commit().await?;
+    moved::mark(&external, &settings.cluster.node).await?;
     external.close().await;
     Ok(())
 }
