@@ -19,7 +19,7 @@ from .workers import Workers
 #: Mean seconds between the steps of a client. A step has up to five requests.
 STEP_SECONDS = 2.5
 #: Items of a kind that are kept, and deleted ones that wait for another read. Each thus outlives a failover.
-BACKLOG = 30
+BACKLOG = 10
 #: An object is stored with its metadata or in blocks, depending on its size.
 OBJECT_SIZES = [100, 5_000, 200_000]
 

@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -131,7 +132,7 @@ class Cloud(ABC):
             if machine is first and self.address:
                 _configure(machine, "cluster", "address", self.address)
             self._start_kodiak(machine)
-            wait_until(f"{machine} is up", machine.path(DATA / "endpoints.json").exists, TIMEOUT)
+            wait_until(f"{machine} is up", partial(_is_up, machine), TIMEOUT)
 
         first.kodiak("cluster", "watch")
         endpoints = json.loads(first.path(DATA / "endpoints.json").read_text())
@@ -223,9 +224,17 @@ def _ask(machine: Machine, *arguments: str) -> subprocess.CompletedProcess[str]:
         raise NotReady(f"{arguments} did not end on {machine}") from error
 
 
+def _is_up(machine: Machine) -> bool:
+    log = (machine.logs / "kodiak.log").read_text(errors="replace")
+    assert "supervisor: exit status" not in log, f"Kodiak exited on {machine}:\n{log[-2000:]}"
+    return machine.path(DATA / "endpoints.json").exists()
+
+
 def _configure(machine: Machine, section: str, key: str, value: object) -> None:
-    """Sets a key that kodiak.toml does not have yet."""
     file = DATA / "kodiak.toml"
-    before, heading, after = machine.path(file).read_text().partition(f"[{section}]\n")
+    before, heading, rest = machine.path(file).read_text().partition(f"[{section}]\n")
     assert heading, f"kodiak.toml has no [{section}]"
-    machine.write(file, f"{before}{heading}{key} = {json.dumps(value)}\n{after}")
+
+    own, *after = re.split(r"(?m)^(?=\[)", rest, maxsplit=1)
+    others = re.sub(rf"(?m)^{key} = .*\n", "", own)
+    machine.write(file, "".join([before, heading, f"{key} = {json.dumps(value)}\n", others, *after]))
