@@ -17,8 +17,8 @@ from . import patroni
 from .history import ADDRESS
 from .machine import DATA, KODIAK, MOUNT, NETWORK, Lan, Machine
 
-#: Seconds that the cloud may take for a failover or a recovery, on a busy machine.
-TIMEOUT = 300
+#: Seconds that the cloud may take for a failover or a recovery, on a busy machine. A volume needs 80 to move.
+TIMEOUT = 200
 #: The administrator's token must outlast the longest run, and so must the tokens that the clients check.
 TOKEN_SECONDS = 7 * 86400
 

@@ -70,10 +70,13 @@ def kill_kodiak(cloud: Cloud, machine: Machine) -> Iterator[None]:
 
 @contextmanager
 def pause(program: str, cloud: Cloud, machine: Machine) -> Iterator[None]:
-    pid = cloud.pid(machine, program)
-    machine.signal(signal.SIGSTOP, [pid])
+    pids = [cloud.pid(machine, program)]
+    machine.signal(signal.SIGSTOP, pids)
+    if program == "postgres":
+        pids += map(int, machine.run("pgrep", "--parent", pids[0], check=False).stdout.split())
+        machine.signal(signal.SIGSTOP, pids)
     yield
-    machine.signal(signal.SIGCONT, [pid])
+    machine.signal(signal.SIGCONT, pids)
 
 
 @contextmanager
@@ -190,14 +193,15 @@ def roll_back(folders: Sequence[str], cloud: Cloud, machine: Machine) -> Iterato
         yield
 
 
+DAEMONS = ["postgres", "patroni", "etcd"]
 FOLDERS = {"postgres": ["postgres"], "etcd": ["etcd"], "both": ["postgres", "etcd"]}
 FAULTS = [
     Fault("power-off", Extent.MACHINE, power_off),
     Fault("power-cut", Extent.CLOUD, power_cut),
     Fault("kill-kodiak", Extent.PART, kill_kodiak),
-    *(Fault(f"kill-{it}", Extent.PART, partial(kill, it)) for it in ("postgres", "patroni", "etcd")),
+    *(Fault(f"kill-{it}", Extent.PART, partial(kill, it)) for it in DAEMONS),
     Fault("pause-machine", Extent.MACHINE, pause_machine),
-    *(Fault(f"pause-{it}", Extent.PART, partial(pause, it), DAEMON_SECONDS) for it in ("kodiak", "patroni", "etcd")),
+    *(Fault(f"pause-{it}", Extent.PART, partial(pause, it), DAEMON_SECONDS) for it in ("kodiak", *DAEMONS)),
     Fault("unplug", Extent.MACHINE, unplug),
     Fault("isolate", Extent.MACHINE, isolate),
     Fault("refuse-inbound", Extent.PART, refuse_inbound),
