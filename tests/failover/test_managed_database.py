@@ -172,11 +172,13 @@ def test_the_daemons_outlive_a_restart_and_admit_only_members(one_machine):
     assert psql("postgres", "member") == "on"
     assert psql("postgres", "client") == psql("kodiak", "none") == ""
 
-    for port, path in (8084, "/patroni"), (8085, "/v2/keys"), (8086, "/version"):
-        curl = ["curl", "--silent", "--fail", "--insecure", f"https://{machine.address}:{port}{path}"]
-        certificate = ["--cert", DATABASE / "tls/member.crt", "--key", DATABASE / "tls/member.key"]
-        machine.run(*curl, *certificate)
-        assert machine.run(*curl, check=False).returncode != 0
+    def http_status(target, *options):
+        quiet = ["--silent", "--insecure", "--output", "/dev/null", "--write-out", "%{http_code}"]
+        return machine.run("curl", *quiet, *options, f"https://{machine.address}:{target}", check=False).stdout
+
+    for target in "8084/patroni", "8085/v2/keys", "8086/version":
+        assert http_status(target, "--cert", DATABASE / "tls/member.crt", "--key", DATABASE / "tls/member.key") == "200"
+        assert http_status(target) == "000"
 
     stop(machine)
     assert not daemons(machine)

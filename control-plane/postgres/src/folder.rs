@@ -63,6 +63,11 @@ impl Folder {
         self.data().is_some()
     }
 
+    /// Whether the database has been created or recovered, and has not started since.
+    pub fn is_founding(&self) -> bool {
+        self.has(FOUNDING)
+    }
+
     /// When this node was last known to have every commit.
     pub fn last_synchronized(&self) -> Option<SystemTime> {
         self.join(SYNCHRONIZED).metadata().and_then(|it| it.modified()).ok()

@@ -11,7 +11,7 @@ use crate::certificates::Certificates;
 use crate::client::{Client, Etcd};
 use crate::daemons::{self, Daemon, Running};
 use crate::error::Context;
-use crate::folder::{FOUNDING, OLD_POSTGRES};
+use crate::folder::OLD_POSTGRES;
 use crate::plan::{Durations, Facts, Local, MIN_FREE_BYTES, Step, plan};
 use crate::steps::Executor;
 use crate::view::View;
@@ -188,7 +188,7 @@ impl Supervisor {
             runs_patroni,
             runs_postgres: self.running.has(Daemon::Postgres),
             has_etcd_state: self.folder.has_etcd_state(),
-            is_founding: self.folder.has(FOUNDING),
+            is_founding: self.folder.is_founding(),
             data: self.folder.data(),
             has_old_data: self.folder.has(OLD_POSTGRES),
             is_full: self.folder.free_bytes() < MIN_FREE_BYTES,

@@ -19,6 +19,7 @@ use crate::report::DatabaseState;
 
 /// Covers the start of the daemons, crash recovery and an election.
 const START_TIMEOUT: Duration = Duration::from_secs(180);
+const FIRST_START_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_secs(2);
 
 /// Checks that this machine has the programs of the managed database.
@@ -117,7 +118,6 @@ impl Managed {
         let mut supervisor = self.supervisor()?;
         let mut status = self.status.subscribe();
         let work = async {
-            let is_up = |status: &Option<Status>| status.as_ref().is_some_and(Status::accepts_commits);
             if timeout(START_TIMEOUT, status.wait_for(is_up)).await.is_err() {
                 let problem = self.status.borrow().clone().and_then(|status| status.problem);
                 let problem = problem.unwrap_or_else(|| format!("see {}/log", self.folder.path().display()));
@@ -146,10 +146,15 @@ impl Managed {
     }
 }
 
+fn is_up(status: &Option<Status>) -> bool {
+    status.as_ref().is_some_and(Status::accepts_commits)
+}
+
 /// The background task with which a node runs or watches its PostgreSQL. The daemons outlive it.
 pub(crate) struct Watcher {
     task: JoinHandle<()>,
     source: Source,
+    is_first_start: bool,
 }
 
 enum Source {
@@ -161,14 +166,24 @@ impl Watcher {
     /// `None` unless the node uses PostgreSQL. `maps` is `None` on a standalone node.
     pub fn start(settings: &Settings, maps: Option<watch::Receiver<Arc<ClusterMap>>>) -> Option<Watcher> {
         if let Some((managed, maps)) = Managed::of(settings).zip(maps) {
+            let is_first_start = managed.folder.is_founding();
             let task = tokio::spawn(managed.clone().supervise(maps.clone()));
-            return Some(Watcher { task, source: Source::Managed(managed, maps) });
+            return Some(Watcher { task, source: Source::Managed(managed, maps), is_first_start });
         }
 
         settings.database.url.as_ref().filter(|_| settings.runs_services())?;
         let (sender, receiver) = watch::channel(None);
         let task = tokio::spawn(external::watch(settings.database.clone(), sender));
-        Some(Watcher { task, source: Source::External(receiver) })
+        Some(Watcher { task, source: Source::External(receiver), is_first_start: false })
+    }
+
+    /// Waits for a database that has just been created, so that the first start can print the administrator's login.
+    pub async fn wait_if_new(&self) {
+        if let Source::Managed(managed, _) = &self.source
+            && self.is_first_start
+        {
+            let _ = timeout(FIRST_START_TIMEOUT, managed.status.subscribe().wait_for(is_up)).await;
+        }
     }
 
     pub fn state(&self) -> DatabaseState {

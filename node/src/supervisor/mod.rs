@@ -181,6 +181,9 @@ impl<'a> Supervisor<'a> {
 
     /// Retries until the services run. Between attempts their listeners respond with 503.
     async fn start(&self, listeners: &Listeners) -> (Attempt, Services) {
+        if let Some(database) = &self.environment.running.database {
+            database.wait_if_new().await;
+        }
         let mut pause = Duration::ZERO;
         loop {
             let mut attempt = tokio::select! {
