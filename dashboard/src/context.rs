@@ -15,7 +15,7 @@ use crate::i18n::t;
 use crate::s3::sign::KeyPair;
 use crate::server::App;
 use crate::session::key::{Claims, KeyLogin, Renewal};
-use crate::session::portable::{Ticket, login_cookie};
+use crate::session::portable::{Ticket, is_revoked, login_cookie};
 use crate::session::{Login, Session, cookie, cookies, only};
 use crate::ui::{Page, viewer};
 
@@ -154,6 +154,10 @@ async fn find_portable_login(app: &App, parts: &Parts, cookies: &[&str]) -> Resu
     let ticket = ticket.ok_or_else(Error::expired)?;
     let cookie_expires = ticket.expires;
     let login = match app.sessions.get(ticket.id.expose()) {
+        Some(login) if Box::pin(is_revoked(app, &login)).await => {
+            app.sessions.remove(&login);
+            return Err(Error::expired());
+        }
         Some(login) => login,
         None => {
             let login = Arc::new(Box::pin(Login::resume(app, ticket)).await?);

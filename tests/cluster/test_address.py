@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 
 import pytest
 import requests
@@ -31,9 +32,9 @@ class Site:
         self.nodes = []
         self.helpers = {}
 
-    def create(self, count=3, *, init=(), enable=(), tls=False, address=ADDRESS):
+    def create(self, count=3, *, init=(), enable=(), tls=False, settings=None, address=ADDRESS):
         """Only the first node is given the address. Each helper starts before its data directory exists."""
-        cluster = Cluster(self._new_node, init=init)
+        cluster = Cluster(self._new_node, init=init, settings=settings)
         self.nodes = cluster.nodes
         for _ in range(count):
             node = cluster.add()
@@ -191,27 +192,32 @@ def test_the_address_survives_a_power_loss_and_does_not_move_back(store):
         assert times_taken(store) == taken
 
 
-def test_a_stopping_node_hands_the_address_over_while_it_still_serves(store):
-    old = store.holder()
-    old.configure("cluster", shutdown_delay="1h")
-    old.stop()
-    assert not store.has_address(old)
-    assert "failed to hand" not in old.log_text()
-    store.wait_until_ready(old.up())
-
-    for node in store.nodes:
-        if node is not old:
-            store.stop_helper(node)
-    wait_until("the restarted node holds", store.holders, accept=lambda it: it == [old])
-    for node in store.nodes:
-        if node is not old:
-            store.start_helper(node)
+def test_a_stopping_node_hands_the_address_over_while_it_still_serves(site):
+    site.create(settings={"cluster": {"shutdown_delay": "1h"}}).wait_until_ready()
+    old = site.holder()
 
     old.process.terminate()
-    store.holder(other_than=old)
-    wait_for_s3(store)
+    site.holder(other_than=old)
+    assert site.get(f"http://{ADDRESS}:{CLIENTS}/minio/health/ready").ok
     assert old.is_running
-    old.stop()
+
+
+def test_a_stopping_holder_does_not_wait_for_an_upload_that_has_lost_its_client(site):
+    site.create(settings={"proxy.server": {"drain": "1h", "body_timeout": "1h"}}).wait_until_ready()
+    old = site.holder()
+    s3 = old.s3()
+    s3.create_bucket(Bucket="notes")
+    path = s3.generate_presigned_url("put_object", {"Bucket": "notes", "Key": "slow"}).split(f":{CLIENTS}")[1]
+
+    with socket.create_connection((ADDRESS, CLIENTS), TIMEOUT) as upload:
+        headers = f"Host: {ADDRESS}:{CLIENTS}\r\nContent-Length: 1000\r\nExpect: 100-continue"
+        upload.sendall(f"PUT {path} HTTP/1.1\r\n{headers}\r\n\r\n".encode())
+        assert upload.recv(100).startswith(b"HTTP/1.1 100")
+        old.stop()
+
+    assert not site.has_address(old)
+    assert "failed to hand" not in old.log_text()
+    site.holder(other_than=old)
 
 
 def test_a_paused_node_or_helper_loses_the_address(store):
@@ -312,7 +318,9 @@ def assert_logout_ends_the_login_everywhere(site, browser):
 
     assert browser.send("POST", "/logout").status_code == 204
     for url in urls:
-        wait_until("the cookie is refused", lambda url=url: browser.send("GET", "/buckets", url).status_code == 303)
+        # This page calls no API.
+        wait_until("the cookie is refused", lambda url=url: browser.send("GET", "/manual", url).status_code == 303)
+        assert browser.send("GET", "/buckets", url).status_code == 303
 
 
 def test_https_and_a_login_by_key_survive_a_move(site):

@@ -2,11 +2,12 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use axum::Router;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, join, select};
 use kodiak_listener::{Listener, PinnedTls, Transport};
 use kodiak_service::serve::{self, ServerSettings};
 use tokio::net::{TcpListener, TcpSocket};
@@ -17,6 +18,8 @@ use crate::config::shared_address;
 
 /// All clients of a failed holder connect at once.
 const BACKLOG: u32 = 1024;
+/// A stopping node has given the shared address up, so a transfer there would stall for the whole drain time.
+const SHARED_DRAIN: Duration = Duration::from_secs(2);
 
 /// The bound sockets of one client port.
 pub struct Sockets {
@@ -77,10 +80,22 @@ impl ClientListener {
         self.own.local_addr()
     }
 
-    /// Runs a server on each address, until all have ended.
-    pub fn serve_with(self, server: impl Fn(Listener) -> BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
-        let servers: Vec<_> = [self.own].into_iter().chain(self.shared).map(server).collect();
-        join_all(servers).map(drop).boxed()
+    /// Runs a server on each address, until all have ended. `server` gets a copy of `stop`.
+    pub fn serve_with(
+        self,
+        mut stop: watch::Receiver<bool>,
+        server: impl Fn(Listener, watch::Receiver<bool>) -> BoxFuture<'static, ()>,
+    ) -> BoxFuture<'static, ()> {
+        let own = server(self.own, stop.clone());
+        let Some(shared) = self.shared else { return own };
+        let shared = server(shared, stop.clone());
+
+        let give_up = async move {
+            // An error means that the sender is gone, which is a stop too.
+            let _ = stop.changed().await;
+            tokio::time::sleep(SHARED_DRAIN).await;
+        };
+        join(own, select(shared, give_up.boxed()).map(drop)).map(drop).boxed()
     }
 
     /// Serves an API until `stop` changes, and then drains the connections.
@@ -90,6 +105,6 @@ impl ClientListener {
         settings: &ServerSettings,
         stop: watch::Receiver<bool>,
     ) -> BoxFuture<'static, ()> {
-        self.serve_with(|listener| serve::run_on(listener, router.clone(), settings, stop.clone()))
+        self.serve_with(stop, |listener, stop| serve::run_on(listener, router.clone(), settings, stop))
     }
 }

@@ -123,9 +123,8 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
     let router = wiring.lifecycle.close_when_stopping(router);
     wiring.tasks.spawn(bound.listener.serve(router, &server, stop));
-    let stop = wiring.stopped.clone();
-    let serve_console = |listener| compute.clone().serve_console_on(listener, stop.clone());
-    wiring.tasks.spawn(console.listener.serve_with(serve_console));
+    let serve_console = |listener, stop| compute.clone().serve_console_on(listener, stop);
+    wiring.tasks.spawn(console.listener.serve_with(wiring.stopped.clone(), serve_console));
     Ok(())
 }
 

@@ -94,9 +94,9 @@ impl Proxy {
         let fronts =
             Fronts { swift: self.rate_limits.enforce(self.swift), s3: self.rate_limits.enforce(self.s3) };
         let serve_until = |stop: watch::Receiver<bool>| {
-            self.listener.serve_with(|listener| {
+            self.listener.serve_with(stop, |listener, stop| {
                 let fronts = Fronts { swift: fronts.swift.clone(), s3: fronts.s3.clone() };
-                server::serve_on(listener, fronts, self.server.clone(), stop.clone()).boxed()
+                server::serve_on(listener, fronts, self.server.clone(), stop).boxed()
             })
         };
         let Some(dashboard) = self.dashboard else { return serve_until(stopped).await };
