@@ -28,6 +28,7 @@ const EXAMPLES: &str = "Examples:
   kodiak up                          start a local node in the foreground
   kodiak up --data /srv/kodiak -d    start in the background, with another data directory
   kodiak down --data /srv/kodiak     stop it
+  sudo kodiak setup                  make this machine the first of a cloud
   kodiak status                      see whether the store is healthy
   kodiak launch debian web           create a virtual machine
   kodiak ssh web                     log in to it
@@ -43,6 +44,8 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
+    /// Make this machine a cloud, or a member of one that survives the loss of a machine.
+    Setup(commands::setup::Setup),
     /// Start Kodiak. The first start creates the data directory, rings and credentials.
     Up(commands::up::Up),
     /// Stop a node that was started with `kodiak up` or `kodiak run`.
@@ -197,6 +200,7 @@ fn main() -> std::process::ExitCode {
 
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
+        Command::Setup(setup) => commands::setup::run(setup),
         Command::Up(up) => commands::up::run(up),
         Command::Down(down) => commands::down::run(down),
         Command::Status(status) => status.run(),

@@ -104,7 +104,9 @@ fn describe(command: &Command, heading: &str, blocks: &mut Vec<String>) {
     let usage: Vec<_> = usage.trim_start_matches("Usage:").lines().map(str::trim).collect();
     blocks.push(format!("```text\n{}\n```", usage.join("\n")));
 
-    let flags = command.get_arguments().filter(|option| !option.is_positional() && option.get_id() != "help");
+    let flags = command
+        .get_arguments()
+        .filter(|option| !option.is_positional() && !option.is_hide_set() && option.get_id() != "help");
     let rows: String = command.get_positionals().chain(flags).map(option_row).collect();
     if !rows.is_empty() {
         blocks.push(format!("| Option | Meaning |\n|---|---|{rows}"));

@@ -108,6 +108,7 @@ impl Process<'_> {
         let Process { settings, folder, .. } = self;
         keep_time(&plane.time, plane.member.as_ref());
         configure(&plane.store, settings);
+        crate::recovery::cloud_kit::keep_on_devices(settings, &plane.mirror);
         let listeners = ClientListeners::bind(settings, &self.transport).await?;
         let mut endpoints = listeners.endpoints(settings, folder)?;
         endpoints.cluster = plane.member.as_ref().map(|member| member.address);

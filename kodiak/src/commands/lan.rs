@@ -80,7 +80,7 @@ pub struct Place {
     data: Option<PathBuf>,
 }
 
-fn parse_range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), &'static str> {
+pub(super) fn parse_range(text: &str) -> Result<(Ipv4Addr, Ipv4Addr), &'static str> {
     let parse = |(first, last): (&str, &str)| first.trim().parse().ok().zip(last.trim().parse().ok());
     text.split_once('-')
         .and_then(parse)

@@ -37,6 +37,7 @@ pub mod replication;
 pub mod ring;
 pub mod run;
 pub mod server;
+pub mod setup;
 pub mod ssh;
 pub mod up;
 pub mod user;

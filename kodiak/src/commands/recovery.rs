@@ -22,8 +22,8 @@ pub enum RecoveryCommand {
     /// Write this node's keys and configuration to a recovery kit, encrypted with a passphrase.
     #[command(after_help = "Example: kodiak recovery create n1.kit --data /srv/kodiak
 
-Keep the kit away from this machine. Each node of a cluster has its own. Changes of disks, rings and members need no
-new kit.")]
+Keep the kit away from this machine. One kit serves all machines of `kodiak setup`. In other clusters, each node has
+its own. Changes of disks, rings and members need no new kit.")]
     Create(Options),
     /// Rebuild a node's data directory from its kit and its disks, with the latest backup of the control plane.
     #[command(after_help = "Example: kodiak recovery restore n1.kit /mnt/a /mnt/b /mnt/c --data /srv/kodiak

@@ -44,6 +44,8 @@ pub struct Facts {
     /// The cloud has a database, which this node does not use.
     pub(super) has_remote_database: bool,
     pub(super) traffic: Vec<Rate>,
+    /// The node knows of a recovery kit that serves the whole cloud.
+    pub(super) has_cloud_kit: bool,
     /// Why the node's last reload failed. `findings` reports that too. Releases up to 0.4.0 do not send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reload_error: Option<String>,
@@ -72,6 +74,7 @@ impl Monitor {
                 findings: certificates::check(&own, tls.as_deref()),
                 version: crate::process::version().to_owned(),
                 roles: agreement::roles(&own),
+                has_cloud_kit: crate::recovery::cloud_kit::is_written(&own),
                 ..Facts::default()
             };
             facts.findings.extend(unlisted::finding(&own));

@@ -149,6 +149,10 @@ impl Summary {
             true => format!("On node {}: {text}", settings.cluster.node),
             false => text,
         };
+        let gathered = Gathered::from_nodes(settings, nodes)?;
+        if gathered.facts.values().any(|facts| facts.has_cloud_kit) {
+            crate::recovery::cloud_kit::note_written(settings);
+        }
         let reminder = reminder(folder).map(on_node);
         let mut summary = Summary {
             health: Health::Healthy,
@@ -191,7 +195,7 @@ impl Summary {
         summary.add_all(Code::WEAK_METADATA, Shortfall::advice(folder, settings)?);
         summary.failover.limit(&mut summary.may_fail);
         summary.findings.extend(summary.failover.findings());
-        summary.add_facts(Gathered::from_nodes(settings, nodes)?);
+        summary.add_facts(gathered);
         summary
             .add_all(Code::CHECKPOINT_FAILING, summary.checkpoint.as_ref().and_then(CheckpointState::advice));
         summary.add_all(Code::RECOVERY_KIT, reminder);

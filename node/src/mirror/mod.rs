@@ -6,7 +6,7 @@
 pub(crate) mod member_files;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Result, ensure};
 use kodiak_cluster::disk::{DiskError, Disks, Slot};
@@ -23,6 +23,8 @@ use crate::config::settings::Settings;
 use crate::placement;
 
 const FILE: &str = "node-state";
+/// The file on each device with the node's encrypted recovery kit, if it keeps one there.
+pub(crate) const KIT: &str = "node-kit";
 
 /// What a node needs, beyond its kit, to find the data on its disks.
 #[derive(Serialize, Deserialize)]
@@ -106,6 +108,7 @@ pub struct Mirror {
     saving: Mutex<()>,
     /// It includes the devices' copies, so that an older file never replaces them.
     shared_settings: Mutex<History>,
+    kit: OnceLock<Vec<u8>>,
 }
 
 impl Mirror {
@@ -117,6 +120,7 @@ impl Mirror {
             clock,
             saving: Mutex::default(),
             shared_settings: Mutex::new(SharedFile::of(settings).read_devices(settings)),
+            kit: OnceLock::new(),
         })
     }
 
@@ -132,6 +136,15 @@ impl Mirror {
             tracing::warn!("failed to copy the node's state to its devices: {error:#}");
         }
         self.copy_shared_settings();
+        if let Some(kit) = self.kit.get() {
+            self.node.copy_to_devices(KIT, kit);
+        }
+    }
+
+    /// Saves, and from now on includes this content of [`KIT`], so that later devices get it too.
+    pub(crate) fn keep_kit(&self, content: Vec<u8>) {
+        self.kit.get_or_init(|| content);
+        self.save();
     }
 
     /// A start restores a damaged, missing or older file from these copies.

@@ -14,6 +14,7 @@ pub(crate) mod remote;
 pub mod remote_stores;
 pub mod ring_files;
 pub mod shared;
+mod shared_authority;
 pub mod standalone;
 pub(crate) mod standalone_rings;
 mod template;

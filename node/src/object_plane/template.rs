@@ -12,6 +12,7 @@ use kodiak_service::queue::QueueSettings;
 use kodiak_storage_node::repair::RepairSettings;
 use serde::{Deserialize, Serialize};
 
+use super::shared_authority::SharedAuthority;
 use crate::config::layers::inherited::{Overridden, has_own_root_key};
 use crate::config::ports::place_on_member;
 use crate::config::settings::{AdminKeySettings, ForwardingSettings, ProxySettings, Settings};
@@ -26,6 +27,8 @@ pub struct Template {
     uses_tls: bool,
     #[serde(default)]
     address: Option<Ipv4Addr>,
+    #[serde(default)]
+    authority: Option<SharedAuthority>,
     /// Paths that the settings name and that cannot be sent.
     required_paths: Vec<String>,
     /// The contents of the files that the settings name, by the names of [`Template::named_files`].
@@ -79,6 +82,7 @@ impl Template {
             uses_sqlite: control_plane.is_none() && settings.has_services(),
             uses_tls: settings.tls.is_some(),
             address: settings.cluster.address,
+            authority: SharedAuthority::of(settings),
             required_paths: Vec::new(),
             files: BTreeMap::new(),
             proxy: settings.proxy.clone(),
@@ -143,6 +147,7 @@ impl Template {
     pub fn remove_control_plane(&mut self) {
         (self.control_plane, self.proxy.keystone) = (None, None);
         (self.uses_sqlite, self.uses_tls) = (false, false);
+        self.authority = None;
         self.required_paths.clear();
     }
 
@@ -161,7 +166,7 @@ impl Template {
         });
         let tls = "The cluster serves HTTPS, and certificates are not copied. Add a [tls] section to kodiak.toml, or \
                    copy tls/ca.crt and tls/ca.key from a member and start this node with --tls.";
-        missing.chain(self.uses_tls.then(|| tls.to_owned())).collect()
+        missing.chain((self.uses_tls && self.authority.is_none()).then(|| tls.to_owned())).collect()
     }
 
     /// Adds them to the configuration of a new member, and writes the files that they name.
@@ -183,6 +188,9 @@ impl Template {
         (settings.forwarding, settings.storage.repair) = (self.forwarding, self.repair);
         settings.cluster.address = self.address;
         settings.audit = self.audit;
+        if let Some(authority) = self.authority {
+            authority.adopt(folder, settings)?;
+        }
         settings.admin_key = self.admin_key;
         let Some(plane) = self.control_plane else { return Ok(()) };
         settings.database.url = Some(plane.database);

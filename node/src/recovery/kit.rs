@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use toml_edit::visit_mut::VisitMut;
 use toml_edit::{DocumentMut, Formatted, value};
 
-use super::cipher;
+use super::{cipher, cloud_kit};
 use crate::config::data::{self, CONFIG, IDENTITY_KEY, OPENRC, PLACEMENT_KEY};
 use crate::config::endpoints::shell_word;
 use crate::config::layers::shared::file::{self as shared_file, SharedFile};
@@ -21,10 +21,12 @@ use crate::config::settings::Settings;
 use crate::root_key;
 
 /// Holds the fingerprint of the last kit.
-const RECEIPT: &str = "recovery-kit.sha256";
+pub(super) const RECEIPT: &str = "recovery-kit.sha256";
 /// A larger file that the configuration names is data, not a key, certificate or policy.
 const MAX_FILE: u64 = 1 << 20;
 const MAX_KIT: u64 = 256 << 20;
+/// The folder in a kit for the files from outside the data folder.
+const OUTSIDE: &str = "recovered";
 /// A restored member's `cluster.folder`.
 pub const HOME: &str = "cluster";
 
@@ -68,7 +70,7 @@ impl VisitMut for References<'_> {
         }
         if !is_inside(&named) {
             *text = Formatted::new(format!(
-                "recovered/{}-{}",
+                "{OUTSIDE}/{}-{}",
                 self.found.len(),
                 named.file_name().unwrap_or_default().display()
             ));
@@ -98,6 +100,8 @@ impl Kit {
                 ["ca.pem", "ca.key", "node.pem", "node.key"]
                     .map(|name| (Path::new(HOME).join(name), home.join(name))),
             );
+            let marker = Some(home.join(cloud_kit::MARKER)).filter(|marker| marker.exists());
+            found.extend(marker.map(|marker| (Path::new(HOME).join(cloud_kit::MARKER), marker)));
         }
         if let Some(identity) = &settings.identity {
             document["identity"]["master_key"] = value(IDENTITY_KEY);
@@ -139,6 +143,17 @@ impl Kit {
         history.context("cannot decrypt the kit's shared settings")
     }
 
+    /// Whether it has files from outside the data folder, or settings from drop-in files or variables.
+    pub(super) fn has_outside_files(&self) -> bool {
+        self.files.keys().any(|name| name.starts_with(OUTSIDE) || name == Path::new(RECOVERED))
+    }
+
+    pub(super) fn parse(json: &[u8]) -> Result<Kit> {
+        let kit: Kit = serde_json::from_slice(json)?;
+        ensure!(kit.files.keys().all(|path| is_inside(path)), "it names a file outside the data directory");
+        Ok(kit)
+    }
+
     pub fn save(&self, file: &Path, passphrase: &str) -> Result<()> {
         data::write_secret(file, &cipher::encrypt(passphrase, &serde_json::to_vec(self)?)?)
     }
@@ -147,12 +162,7 @@ impl Kit {
         let open = || {
             let mut bytes = Vec::new();
             std::fs::File::open(file)?.take(MAX_KIT).read_to_end(&mut bytes)?;
-            let kit: Kit = serde_json::from_slice(&cipher::decrypt(passphrase, &bytes)?)?;
-            ensure!(
-                kit.files.keys().all(|path| is_inside(path)),
-                "it names a file outside the data directory"
-            );
-            Ok(kit)
+            Kit::parse(&cipher::decrypt(passphrase, &bytes)?)
         };
         open().with_context(|| format!("cannot open {}", file.display()))
     }
@@ -206,6 +216,13 @@ pub fn reminder(folder: &Path) -> Option<String> {
     let settings = Settings::load(&folder.join(CONFIG)).ok().filter(|it| !it.storage.devices.is_empty())?;
     let problem = match std::fs::read_to_string(settings.state_file(RECEIPT)) {
         Ok(saved) if fingerprint(folder, &settings).is_ok_and(|now| now == saved) => return None,
+        Ok(saved) if saved == cloud_kit::ELSEWHERE && cloud_kit::covers(&settings) => return None,
+        Ok(saved) if saved == cloud_kit::ELSEWHERE => {
+            "This node has keys or settings outside its data directory, so it needs a recovery kit of its own"
+        }
+        Err(_) if cloud_kit::covers(&settings) => {
+            "This cloud has no recovery kit, and its disks are unreadable without its keys"
+        }
         Ok(_) => "The keys or the configuration have changed since the last recovery kit",
         Err(_) => "This node has no recovery kit, and its disks are unreadable without its keys",
     };

@@ -4,6 +4,7 @@
 //! changes: the rings or the cluster map, and the list of disks.
 
 mod cipher;
+pub mod cloud_kit;
 pub mod kit;
 pub mod lost_disks;
 pub mod restore;

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail, ensure};
 use kodiak_cluster::disk::{IDENTITY, Identity};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Table, value};
 
+use super::cloud_kit;
 use super::kit::{HOME, Kit};
 use crate::config::data::{self, CONFIG, PLACEMENT_KEY};
 use crate::config::layers::shared::file::SharedFile;
@@ -25,6 +26,8 @@ type Disks = BTreeMap<String, PathBuf>;
 
 /// Returns the devices whose disks were not given. The caller holds the folder's lock.
 pub fn rebuild(folder: &Path, kit: &Kit, paths: &[PathBuf]) -> Result<Vec<String>> {
+    let own = cloud_kit::find(kit, paths);
+    let kit = own.as_ref().unwrap_or(kit);
     let mut document: DocumentMut = kit.configuration.parse()?;
     let disks = identify(paths, document["cluster"]["node"].as_str().unwrap_or_default())?;
     let state = newest_state(kit, &disks)?;
