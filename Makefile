@@ -238,6 +238,10 @@ failover: dev ## Inject 200 faults into a cloud of three machines, and check its
 	@scripts/packages $(FAILOVER_PACKAGES)
 	@tests/failover/run tests/failover $(ARGS)
 
+setup-test: dev ## Create, grow and repair clouds with `kodiak setup`, on machines in namespaces (needs root)
+	@scripts/packages $(CLOUD_PACKAGES) $(FAILOVER_PACKAGES) faketime
+	@tests/failover/run tests/setup $(ARGS)
+
 dashboard: dev ## Test every flow of the dashboard in Chromium, a real guest's console, and Horizon
 	@scripts/packages $(CLOUD_PACKAGES) rclone
 	@tests/dashboard/run --guest --horizon tests/dashboard

@@ -57,6 +57,7 @@ class Server:
     def close(self):
         self.qemu.kill()
         self.qemu.wait()
+        check("ip", "link", "delete", "lan")
 
     def run(self, script):
         """Runs shell commands as the account `admin`, and stops at the first that fails."""

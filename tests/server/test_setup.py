@@ -1,0 +1,80 @@
+"""Follows docs/three-machines.md on the first machine, with systemd. `make setup-test` has the other two."""
+
+import json
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import requests
+from server import TIMEOUT, Server, wait_until
+
+GUIDE = (Path(__file__).resolve().parents[2] / "docs/three-machines.md").read_text()
+DATA = "/var/lib/kodiak"
+ADDRESS = "192.168.77.240"
+SETUP = f"sudo kodiak setup --yes --address {ADDRESS} --lan 192.168.77.200-192.168.77.239"
+UNITS = ["kodiak.service", "kodiak-address.service", "kodiak-lan@eth0.service"]
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    server = Server(Path(os.environ["KODIAK_SERVER_IMAGE"]), tmp_path_factory.mktemp("server"))
+    try:
+        wait_until("the server has booted", server.boot_id)
+        for package in Path(os.environ["KODIAK_PACKAGE"]).parent.glob("*.deb"):
+            server.copy(package)
+        # The server has no route to a mirror, so its image has the files of the database's packages.
+        [install] = re.findall(r"sudo apt-get install \./kodiak.*", GUIDE)
+        server.run(f"{install} /opt/packages/*.deb")
+        yield server
+        print(server.attempt("sudo journalctl -n 60 -u 'kodiak*' || true"))
+    finally:
+        server.close()
+        print(server.console.read_text(errors="replace")[-4000:])
+
+
+def accepts_a_login(server: Server, folder: Path) -> bool:
+    """Asks the cloud's address, and verifies its certificate."""
+    endpoints = json.loads(server.attempt(f"sudo cat {DATA}/endpoints.json") or "{}")
+    if "identity" not in endpoints:
+        return False
+    (folder / "ca.crt").write_text(server.run(f"sudo cat {DATA}/tls/ca.crt"))
+    user = {"name": "admin", "domain": {"id": "default"}, "password": endpoints["identity"]["password"]}
+    body = {"auth": {"identity": {"methods": ["password"], "password": {"user": user}}}}
+    with requests.Session() as session:
+        session.trust_env = False
+        try:
+            url = f"https://{ADDRESS}:5000/v3/auth/tokens"
+            return session.post(url, json=body, verify=str(folder / "ca.crt"), timeout=TIMEOUT).ok
+        except requests.ConnectionError:
+            return False
+
+
+def test_the_package_starts_no_database_of_the_system(server: Server) -> None:
+    assert server.run("systemctl is-enabled etcd || true") == "masked\n"
+    assert server.run("pg_lsclusters --no-header") == ""
+    assert server.run("pgrep --list-name 'etcd|patroni|postgres' || test $? = 1") == ""
+
+
+def test_one_command_creates_a_cloud_under_systemd(server: Server, tmp_path: Path) -> None:
+    printed = server.run(SETUP)
+
+    assert printed.count("sudo kodiak setup kodiak1-") == 2 and "not under systemd" not in printed
+    assert "Servers    KVM" in printed
+    assert server.run(f"systemctl is-active {' '.join(UNITS)}").split() == ["active"] * len(UNITS)
+    assert server.run(f"sudo find {DATA} -xdev ! -user kodiak") == ""
+    wait_until("the cloud's address accepts a login", lambda: accepts_a_login(server, tmp_path))
+
+
+def test_the_cloud_returns_after_a_reboot(server: Server, tmp_path: Path) -> None:
+    server.reboot()
+    wait_until("the cloud's address accepts a login", lambda: accepts_a_login(server, tmp_path))
+    assert "sudo kodiak setup kodiak1-" in server.run(SETUP)
+
+
+def test_removal_ends_every_process_and_keeps_the_database(server: Server) -> None:
+    server.run("sudo apt-get purge kodiak-cloud kodiak")
+    assert server.run("pgrep --list-name --uid kodiak || test $? = 1") == ""
+    assert server.run(f"sudo find {DATA} -name PG_VERSION") != ""
+    assert server.run("systemctl is-enabled etcd || true") != "masked\n"
