@@ -6,8 +6,8 @@ use std::path::Path;
 use anyhow::{Result, anyhow, bail, ensure};
 use kodiak_cluster::ClusterMap;
 use kodiak_node::command::cluster::token;
-use kodiak_node::config::data;
 use kodiak_node::config::settings::{Settings, host};
+use kodiak_node::config::{data, managed};
 use kodiak_node::operator::Operator;
 use kodiak_node::output::say;
 use kodiak_node::query::Query;
@@ -95,7 +95,7 @@ fn refuse_changes(
     let hypervisor = plan.map_or_else(|| Hypervisor::of(settings), |plan| plan.hypervisor);
     let own_ip = settings.cluster.listen.map(|listen| listen.ip());
     let is_other_database = |url: &kodiak_auth::Secret| match &settings.database.url {
-        Some(present) => present.expose() != url.expose(),
+        Some(present) => managed::portable(present).expose() != url.expose(),
         None => Database::at(url.expose()) != cloud.database,
     };
 

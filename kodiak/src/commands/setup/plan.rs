@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use clap::ValueEnum;
 use kodiak_node::config::endpoints::shell_word;
-use kodiak_node::config::{managed, ports};
 use kodiak_node::config::settings::Settings;
+use kodiak_node::config::{managed, ports};
 use serde::{Deserialize, Serialize};
 
 use super::account::Account;
@@ -74,7 +74,7 @@ impl Database {
     pub fn of(settings: &Settings) -> Database {
         match &settings.database.url {
             None => Database::None,
-            Some(url) => Database::at(url.expose()),
+            Some(url) => Database::at(managed::portable(url).expose()),
         }
     }
 

@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use anyhow::{Result, anyhow, ensure};
 use kodiak_cluster::map::check_name;
+use kodiak_node::config::managed;
 use kodiak_node::config::settings::Settings;
 use kodiak_node::output::complain;
 
@@ -257,7 +258,8 @@ fn database(options: &Setup, standalone: Option<&Settings>) -> Result<Database> 
     refuse(&[("--object-storage-only", options.object_storage_only)], reason)?;
 
     let Some(present) = &settings.database.url else { return Ok(wanted) };
-    let differs = options.database.as_ref().is_some_and(|url| url.expose() != present.expose());
+    let differs =
+        options.database.as_ref().is_some_and(|url| url.expose() != managed::portable(present).expose());
     refuse(&[("--database", differs)], "differs from this node's database.url. Leave it out")?;
     Ok(Database::of(settings))
 }
