@@ -31,6 +31,7 @@ def lost_changes(operations: Operations) -> Iterator[str]:
         if seen.outcome != Outcome.ABSENT or not create or seen.began < create.ended:
             continue
         if seen.action == Action.DELETE or seen.ended < deletes.get(seen.item, math.inf):
+            del created[seen.item]
             yield f"{seen.kind} {seen.item} was lost: {create} succeeded, but {seen} did not find it"
 
 
@@ -42,6 +43,7 @@ def returned_items(operations: Operations) -> Iterator[str]:
         delete = deleted.get(read.item)
         delay = REVOCATION_DELAY if read.kind == Kind.TOKEN else 0
         if read.action == Action.READ and read.is_ok and delete and read.began > delete.ended + delay:
+            del deleted[read.item]
             yield f"{read.kind} {read.item} has returned: {delete} succeeded, but {read} found it"
 
 
