@@ -76,7 +76,8 @@ def codes(status):
 
 def stop(machine, *options):
     machine.hold_service("kodiak")
-    machine.kodiak("down", *options)
+    # The command refuses while the node is starting.
+    wait_until("Kodiak stops", lambda: machine.kodiak("down", *options), retry_on=AssertionError, interval=1)
 
 
 def daemons(machine):
@@ -173,7 +174,7 @@ def test_the_daemons_outlive_a_restart_and_admit_only_members(one_machine):
     assert psql("postgres", "client") == psql("kodiak", "none") == ""
 
     def http_status(target, *options):
-        quiet = ["--silent", "--insecure", "--output", "/dev/null", "--write-out", "%{http_code}"]
+        quiet = ["--silent", "--insecure", "--http1.1", "--output", "/dev/null", "--write-out", "%{http_code}"]
         return machine.run("curl", *quiet, *options, f"https://{machine.address}:{target}", check=False).stdout
 
     for target in "8084/patroni", "8085/v2/keys", "8086/version":

@@ -14,6 +14,7 @@ use kodiak_volume::{StoreRank, Survives, Volumes};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::config::managed;
 use crate::config::settings::{Settings, VolumePlacement};
 use crate::control_plane::control::CHUNKS;
 use crate::control_plane::survival::{self, Devices};
@@ -70,7 +71,10 @@ impl Gauge {
         let is_readable = matches!(container, Ok(_) | Err(StoreError::NoAccount | StoreError::NoContainer));
 
         let settings = self.settings.clone();
-        let is_database_safe = settings.database.url.is_some() || volumes.has_database_replica();
+        let is_database_safe = match managed::folder(&settings) {
+            Some(_) => reports.iter().any(|(_, report)| report.has_database_standby()),
+            None => settings.database.url.is_some() || volumes.has_database_replica(),
+        };
         // A standalone node's PostgreSQL is often on one of its own disks.
         let is_database_unknown = settings.database.url.is_some() && settings.cluster.folder.is_none();
         // Existing volumes stay in their policy when the settings change.

@@ -79,6 +79,11 @@ impl Report {
         self.outage_groups.get(device).or(self.disks.get(device)).copied()
     }
 
+    /// Whether a second node has every commit of the managed database.
+    pub(crate) fn has_database_standby(&self) -> bool {
+        matches!(&self.database, Some(DatabaseState::Managed(status)) if !status.synchronous.is_empty())
+    }
+
     /// What to do about each device that has filled up during its backfill.
     pub fn stalled_backfills(&self) -> impl Iterator<Item = &str> {
         let stalled = self.findings.iter().filter(|finding| finding.is(Code::BACKFILL_STALLED));

@@ -44,6 +44,8 @@ fn peers(operator: &Operator) -> Vec<Peer> {
 }
 
 fn require_managed(settings: &Settings) -> Result<Managed> {
+    // Files that root creates in the data directory would be unreadable for the node.
+    kodiak_postgres::check_user()?;
     Managed::of(settings)
         .context("this node does not use the managed database: database.url is not \"managed\"")
 }
