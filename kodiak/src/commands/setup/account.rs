@@ -97,8 +97,9 @@ impl Account {
     pub fn switch(&self, capabilities: &[&str]) -> Command {
         let mut command = tool("setpriv");
         command.args(["--reuid", &self.uid.to_string(), "--regid", &self.gid.to_string(), "--init-groups"]);
-        for capability in capabilities {
-            command.args([format!("--inh-caps=+{capability}"), format!("--ambient-caps=+{capability}")]);
+        if !capabilities.is_empty() {
+            let list = capabilities.join(",+");
+            command.args([format!("--inh-caps=+{list}"), format!("--ambient-caps=+{list}")]);
         }
         command.env("HOME", &self.home).env("USER", &self.name).arg("--");
         command
@@ -165,6 +166,11 @@ pub fn attempt(command: &mut Command, input: &[u8]) -> Result<Output> {
 
 /// Returns the standard output of a command that has succeeded, and passes its warnings on.
 pub fn checked(output: &Output) -> Result<String> {
+    checked_except(output, None)
+}
+
+/// Like [`checked`], but drops the warnings that contain `expected`.
+pub fn checked_except(output: &Output, expected: Option<&str>) -> Result<String> {
     let printed = String::from_utf8_lossy(&output.stdout);
     let errors = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
@@ -173,7 +179,8 @@ pub fn checked(output: &Output) -> Result<String> {
         bail!("{}", message.strip_prefix("Error: ").unwrap_or(message));
     }
 
-    for warning in errors.lines().chain(printed.lines()).filter(|line| line.starts_with("Warning: ")) {
+    let warnings = errors.lines().chain(printed.lines()).filter(|line| line.starts_with("Warning: "));
+    for warning in warnings.filter(|warning| expected.is_none_or(|text| !warning.contains(text))) {
         complain(format_args!("{warning}"));
     }
     Ok(printed.into_owned())

@@ -1,5 +1,6 @@
 //! Carries a plan out. Every step can be repeated.
 
+use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use kodiak_node::config::settings::Settings;
 use kodiak_node::config::{data, managed, running};
 use kodiak_node::output::{complain, say};
 
-use super::account::{Account, capture};
+use super::account::{Account, attempt, capture, checked_except};
 use super::line::Line;
 use super::member::{self, Overview};
 use super::plan::{CLUSTER_PORT, Database, MACHINES, METRICS_PORT, Plan, Task};
@@ -42,7 +43,9 @@ pub fn create_member(
             say!("Stopping the node and its servers...");
             services::stop_node(account)?;
             Step::PrepareConversion(plan.clone()).run::<()>(account)?;
-            capture(&mut cluster_command("convert", plan, account)).context("cannot convert the node")?;
+            let output = attempt(&mut cluster_command("convert", plan, account), &[])?;
+            // It advises the migration that is the next step.
+            checked_except(&output, Some("kodiak database migrate")).context("cannot convert the node")?;
         }
         (_, Some(line)) => {
             say!("Joining the cloud...");
@@ -112,6 +115,8 @@ pub fn finish(plan: &Plan, account: &Account, options: &Setup) -> Result<()> {
             start_helpers(account)?;
         }
     }
+
+    wait_for_address(plan, account);
 
     let report = report::new_machine(account, options, plan.task)?;
     Step::Finish.run::<()>(account)?;
@@ -190,6 +195,19 @@ pub fn wait_until_ready(account: &Account) -> Result<()> {
     })
 }
 
+/// The printed URLs should work at once. The machines' own addresses serve anyway, so a failure is only a warning.
+fn wait_for_address(plan: &Plan, account: &Account) {
+    let Some(address) = plan.cloud.address else { return };
+    let s3 = SocketAddr::from((address, plan.cloud.s3_port));
+    let connect = || Ok(TcpStream::connect_timeout(&s3, POLL_INTERVAL)?);
+    if let Err(error) = wait_for("the cloud's address", QUIET_TIME, connect) {
+        complain(format_args!(
+            "Warning: {s3} does not respond ({error:#}). See `{}`.",
+            account.shown("status")
+        ));
+    }
+}
+
 /// Starts the helpers that the node's settings call for.
 fn start_helpers(account: &Account) -> Result<()> {
     let settings = Settings::load(&account.folder.join(data::CONFIG))?;
@@ -202,12 +220,12 @@ fn start_helpers(account: &Account) -> Result<()> {
     Ok(())
 }
 
-/// Repeats an attempt until it succeeds. Returns its last error after the timeout.
-pub fn wait_for<T>(goal: &str, timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+/// Repeats a probe until it succeeds. Returns its last error after the timeout.
+pub fn wait_for<T>(goal: &str, timeout: Duration, mut probe: impl FnMut() -> Result<T>) -> Result<T> {
     let begun = Instant::now();
     let mut next_note = QUIET_TIME;
     loop {
-        let error = match attempt() {
+        let error = match probe() {
             Ok(value) => return Ok(value),
             Err(error) if begun.elapsed() > timeout => return Err(error),
             Err(error) => error,
