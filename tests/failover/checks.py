@@ -58,6 +58,7 @@ def two_writers(operations: Operations) -> Iterator[str]:
     for flush in operations:
         successor = successors.get(flush.attachment)
         if flush.action == Action.FLUSH and flush.is_ok and successor and flush.began > successor.ended:
+            del successors[flush.attachment]
             yield f"volume {flush.item} had two writers: {flush} succeeded after another client's {successor}"
 
 

@@ -26,6 +26,7 @@ class Action(StrEnum):
     DELETE = "delete"
     READ = "read"
     ATTACH = "attach"
+    DETACH = "detach"
     #: A write and a flush of one record.
     FLUSH = "flush"
 

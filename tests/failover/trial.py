@@ -39,7 +39,7 @@ class Trial:
         cloud = self._cloud
         cloud.wait_until_protected()
         apis = Apis(cloud)
-        self._volumes = [Volume(f"volume-{it}", apis, self._history, cloud.machines) for it in range(VOLUMES)]
+        self._volumes = [Volume(it, apis, self._history, cloud.machines) for it in range(VOLUMES)]
 
         with Workers() as workers:
             ledgers = start_clients(workers, apis, self._history, cloud.hosts(), self._seed)

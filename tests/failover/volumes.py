@@ -29,8 +29,10 @@ ATTACH_TIMEOUT = (2, 60)
 class Volume:
     """A replaced writer is never told. It continues until its connection fails, as a guest on a lost host does."""
 
-    def __init__(self, name: str, apis: Apis, history: History, machines: list[Machine]) -> None:
-        self.name = name
+    def __init__(self, number: int, apis: Apis, history: History, machines: list[Machine]) -> None:
+        self.name = name = f"volume-{number}"
+        # The compute service asks for a private socket, and other clients do not. They are detached in different ways.
+        self._wants_private_socket = number > 0
         self._apis = apis
         self._history = history
         self._machines = machines
@@ -62,7 +64,7 @@ class Volume:
         attachment = self._attach(machine)
         if not attachment:
             with contextlib.suppress(OSError):
-                self._detach_all(machine.address)
+                self._detach_all(machine)
                 attachment = self._attach(machine)
         if not attachment:
             return None
@@ -80,7 +82,8 @@ class Volume:
 
     def _attach(self, machine: Machine) -> Any:
         with self._history.record(Kind.VOLUME, Action.ATTACH, self.name, machine.name) as attach:
-            request = {"volume_uuid": self._id, "connector": {"host": machine.name}}
+            connector = {"host": machine.name, "private_socket": self._wants_private_socket}
+            request = {"volume_uuid": self._id, "connector": connector}
             attachment = self._call(machine.address, "POST", "/attachments", attachment=request)["attachment"]
             attach.attachment = attachment["id"]
             attach.outcome = Outcome.OK
@@ -91,9 +94,12 @@ class Volume:
             self._call(machine.address, "POST", f"/attachments/{attachment['id']}/action", **{"os-complete": None})
         return attachment
 
-    def _detach_all(self, host: str) -> None:
-        for attachment in self._call(host, "GET", f"/attachments?volume_id={self._id}")["attachments"]:
-            self._call(host, "DELETE", f"/attachments/{attachment['id']}")
+    def _detach_all(self, machine: Machine) -> None:
+        for attachment in self._call(machine.address, "GET", f"/attachments?volume_id={self._id}")["attachments"]:
+            with self._history.record(Kind.VOLUME, Action.DETACH, self.name, machine.name) as detach:
+                detach.attachment = attachment["id"]
+                self._call(machine.address, "DELETE", f"/attachments/{attachment['id']}")
+                detach.outcome = Outcome.OK
 
     def _write(self, workers: Workers, machine: Machine, attachment: str, disk: nbd.Disk) -> None:
         with contextlib.closing(disk):
