@@ -1,7 +1,9 @@
 """Machines in namespaces, on which root runs `kodiak setup`."""
 
 import json
+import os
 import re
+import signal
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -21,10 +23,14 @@ STORE = ["--object-storage-only"]
 #: Longer than the command's own wait for a node.
 SETUP_TIMEOUT = 900
 FSTAB = Path("/etc/fstab")
+#: An empty directory outside the data directory.
+DISK = Path("/srv/disk")
+PASSPHRASE = ["env", "KODIAK_PASSPHRASE=correct horse"]
 
 #: Gives the machine an /etc/fstab of its own, and /dev/net/tun with the mode that udev gives it.
 PREPARE = f"""set -e
 touch /srv/fstab
+mkdir -p {DISK}
 mount --bind /srv/fstab {FSTAB}
 mount -t tmpfs -o mode=755 net /dev/net
 mknod -m 666 /dev/net/tun c 10 200"""
@@ -67,6 +73,15 @@ def refusal(machine: Machine, *arguments: object, wrapper: Sequence[str] = ()) -
     return done.stdout
 
 
+def kill_after(machine: Machine, file: str, *arguments: object) -> None:
+    """Kills the command and its children as soon as it has created a file in the data directory."""
+    command = setup_command(machine, "--yes", *arguments)
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, start_new_session=True) as process:
+        wait_until(f"{file} exists", machine.path(DATA / file).exists, interval=0.002)
+        os.killpg(process.pid, signal.SIGKILL)
+    assert machine.path(DATA / "setup-unfinished.json").exists()
+
+
 def lines(printed: str) -> list[str]:
     return re.findall(r"sudo kodiak setup (kodiak1-\S+)", printed)
 
@@ -80,6 +95,19 @@ def three_machines(lan: Lan, *answers: object) -> list[Machine]:
     return [first, *others]
 
 
+def write_kit(machine: Machine) -> bytes:
+    machine.run(*PASSPHRASE, KODIAK, "recovery", "create", "/tmp/cloud.kit", "--data", DATA, user="root")
+    return machine.path("/tmp/cloud.kit").read_bytes()
+
+
+def rebuild(machine: Machine, kit: bytes) -> None:
+    """Loses the data directory in a power cut, and restores it from a kit and `DISK`."""
+    machine.power_off()
+    boot(machine).run("rm", "-rf", DATA, user="root")
+    machine.path("/tmp/copy.kit").write_bytes(kit)
+    machine.run(*PASSPHRASE, KODIAK, "recovery", "restore", "/tmp/copy.kit", DISK, "--data", DATA)
+
+
 def status(machine: Machine) -> dict[str, Any]:
     done = machine.kodiak("status", "--json", check=False)
     assert done.stdout, done.stderr
@@ -87,13 +115,13 @@ def status(machine: Machine) -> dict[str, Any]:
     return result
 
 
-def wait_until_protected(machine: Machine) -> None:
-    """Waits until any one machine may fail."""
+def wait_until_protected(machine: Machine, margin: str = "may_fail") -> None:
+    """Waits until any one machine may fail. `margin` is the figure of `kodiak status` that must say so."""
 
     def is_protected(report: dict[str, Any]) -> bool:
-        return bool(report["health"] == "healthy" and report["may_fail"]["without_outage"]["nodes"] == 1)
+        return bool(report["health"] in ("healthy", "unprotected") and report[margin]["without_outage"]["nodes"] == 1)
 
-    wait_until("a machine may fail", lambda: status(machine), 600, accept=is_protected, interval=3)
+    wait_until("a machine may fail", lambda: status(machine), 300, accept=is_protected, interval=3)
 
 
 class Client:

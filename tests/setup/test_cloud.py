@@ -1,21 +1,29 @@
 """Clouds with all services. Their servers use libvirt's test driver."""
 
+import json
 import re
 import tomllib
 from pathlib import Path
 
+import pytest
 import requests
 from failover.machine import DATA, UID, Lan, Machine
 from framework import kodiak, wait_until
 from site_machines import (
     ADDRESS,
     CLOUD,
+    DISK,
+    RANGE,
     Client,
+    kill_after,
     lines,
     new_machine,
+    rebuild,
     refusal,
     setup,
+    status,
     wait_until_protected,
+    write_kit,
 )
 
 
@@ -75,6 +83,24 @@ def test_three_machines_survive_the_first_and_replace_it(lan: Lan, tmp_path: Pat
     wait_until("all run guests", lambda: hypervisors(client, catalog), accept=lambda it: it == ["n1", "n2", "n3"])
 
 
+def test_the_first_machines_kit_rebuilds_another_machine(lan: Lan) -> None:
+    first = new_machine(lan)
+    printed = setup(first, *CLOUD, "--disk", DISK)
+    kit = write_kit(first)
+    for line in lines(printed):
+        setup(new_machine(lan), line, "--disk", DISK)
+    third = lan.machines[-1]
+    wait_until_protected(third)
+
+    rebuild(third, kit)
+    setup(third)
+    third.kodiak("lan", "enable", "eth0", RANGE)
+    setup(third)
+
+    wait_until_protected(third)
+    assert not status(third)["needs_recovery_kit"]
+
+
 def create_server(client: Client, catalog: dict[str, str]) -> str:
     """Returns the path of an active server in the compute API."""
     formats = {"disk_format": "raw", "container_format": "bare"}
@@ -116,7 +142,8 @@ def test_a_standalone_node_grows_with_its_data_servers_and_credentials(lan: Lan,
     for line in lines(setup(first, *CLOUD)):
         setup(new_machine(lan), line)
     _, second, third = lan.machines
-    wait_until_protected(second)
+    # The server's disk is still on the first machine alone.
+    wait_until_protected(second, "objects_may_fail")
 
     catalog = client.log_in(ADDRESS)
     assert all(url.startswith(f"https://{ADDRESS}:") for url in catalog.values()), catalog
@@ -125,3 +152,25 @@ def test_a_standalone_node_grows_with_its_data_servers_and_credentials(lan: Lan,
 
     first.power_off()
     assert client.s3(third.address).get_object(Bucket="notes", Key="first")["Body"].read() == b"kept" * 100_000
+
+
+@pytest.mark.parametrize("file", ["database", "kodiak.log"])
+def test_an_interrupted_creation_can_be_repeated(lan: Lan, tmp_path: Path, file: str) -> None:
+    machine = new_machine(lan)
+    kill_after(machine, file, *CLOUD)
+    setup(machine, *CLOUD)
+    create_network(Client(machine, tmp_path), "after")
+
+
+@pytest.mark.parametrize("file", ["cluster/register", "database"])
+def test_an_interrupted_growth_from_loopback_can_be_repeated(lan: Lan, tmp_path: Path, file: str) -> None:
+    machine = new_machine(lan)
+    machine.kodiak("up", "--detach")
+    before = json.loads(machine.path(DATA / "endpoints.json").read_text())
+
+    kill_after(machine, file, *CLOUD)
+    setup(machine, *CLOUD)
+
+    client = Client(machine, tmp_path)
+    assert client.endpoints["identity"]["password"] == before["identity"]["password"]
+    create_network(client, "after")

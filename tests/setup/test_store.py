@@ -2,27 +2,30 @@
 
 import os
 import pty
-import signal
 import subprocess
 from pathlib import Path
 
 import pytest
-from failover.machine import DATA, KODIAK, NETWORK, Lan, Machine
+from failover.machine import DATA, KODIAK, NETWORK, Lan
 from framework import wait_until
 from site_machines import (
+    DISK,
     SETUP_TIMEOUT,
     STORE,
     Client,
     attempt,
     boot,
+    kill_after,
     lines,
     new_machine,
+    rebuild,
     refusal,
     setup,
     setup_command,
     status,
     three_machines,
     wait_until_protected,
+    write_kit,
 )
 
 
@@ -58,15 +61,6 @@ def test_a_member_starts_again_after_a_reboot_and_refuses_other_answers(lan: Lan
         assert len(lines(setup(machine, *answers))) == 2
     wait_until("it has the address", lambda: machine.holds(f"{NETWORK}.240"))
     assert machine.run("ps", "-eo", "args").stdout.count("address serve") == 1
-
-
-def kill_after(machine: Machine, file: str, *arguments: object) -> None:
-    """Kills the command and its children as soon as it has created a file in the data directory."""
-    command = setup_command(machine, "--yes", *arguments)
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, start_new_session=True) as process:
-        wait_until(f"{file} exists", machine.path(DATA / file).exists, interval=0.002)
-        os.killpg(process.pid, signal.SIGKILL)
-    assert machine.path(DATA / "setup-unfinished.json").exists()
 
 
 @pytest.mark.parametrize("file", ["cluster/devices.json", "kodiak.toml", "kodiak.log"])
@@ -150,28 +144,20 @@ def test_a_joining_machine_checks_names_clocks_and_the_way_to_the_others(lan: La
 
 def test_one_kit_rebuilds_every_machine(lan: Lan, tmp_path: Path) -> None:
     machines = [new_machine(lan) for _ in range(3)]
-    disk = Path("/srv/disk")
-    for machine in machines:
-        machine.run("mkdir", disk, user="root")
     first, second, third = machines
-    for machine, line in zip((second, third), lines(setup(first, *STORE, "--disk", disk)), strict=True):
-        setup(machine, line, "--disk", disk)
+    for machine, line in zip((second, third), lines(setup(first, *STORE, "--disk", DISK)), strict=True):
+        setup(machine, line, "--disk", DISK)
     client = Client(first, tmp_path)
     client.s3(first.address).create_bucket(Bucket="notes")
     client.s3(first.address).put_object(Bucket="notes", Key="first", Body=b"kept")
     wait_until_protected(first)
 
     assert status(second)["needs_recovery_kit"]
-    passphrase = ["env", "KODIAK_PASSPHRASE=correct horse"]
-    first.run(*passphrase, KODIAK, "recovery", "create", "/tmp/cloud.kit", "--data", DATA, user="root")
+    kit = write_kit(first)
     assert not any(status(machine)["needs_recovery_kit"] for machine in machines)
-    kit = first.path("/tmp/cloud.kit").read_bytes()
 
     for machine in machines:
-        machine.kodiak("down")
-        machine.run("rm", "-r", DATA)
-        machine.path("/tmp/copy.kit").write_bytes(kit)
-        machine.run(*passphrase, KODIAK, "recovery", "restore", "/tmp/copy.kit", disk, "--data", DATA)
+        rebuild(machine, kit)
     for machine in machines:
         machine.start_service("kodiak", KODIAK, "up", "--data", DATA)
     wait_until("the node runs", third.path(DATA / "endpoints.json").exists)
@@ -179,7 +165,7 @@ def test_one_kit_rebuilds_every_machine(lan: Lan, tmp_path: Path) -> None:
     assert client.s3(third.address).get_object(Bucket="notes", Key="first")["Body"].read() == b"kept"
 
 
-def test_a_machine_with_the_last_copy_is_not_replaced(lan: Lan, tmp_path: Path) -> None:
+def test_a_machine_with_the_last_copy_is_not_replaced(lan: Lan) -> None:
     first, second, third = three_machines(lan, *STORE)
     wait_until_protected(first)
     second.power_off()

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kodiak_host::{Check, Host};
-use kodiak_node::config::settings::Settings;
+use kodiak_node::config::settings::{Settings, host};
 use kodiak_node::config::{running, tls_names};
 use kodiak_node::output::{complain, with_causes};
 use kodiak_node::{https, operator};
@@ -43,6 +43,9 @@ pub fn run(
     }
     if plan.cloud.has_servers {
         found(hypervisor(plan, account));
+    }
+    if let Some(settings) = standalone.filter(|_| plan.cloud.has_servers) {
+        found(Ok(backends(settings)));
     }
     found(Ok(ports(plan, account, standalone)));
     found(addresses(plan, account, standalone));
@@ -113,6 +116,14 @@ fn hypervisor(plan: &mut Plan, account: &Account) -> Result<Vec<String>> {
         ));
     }
     Ok(problems)
+}
+
+/// The routers of a standalone node can fail over only with the daemons that Kodiak runs itself.
+fn backends(standalone: &Settings) -> Vec<String> {
+    if host::host(standalone).needs_builtin_ovn() {
+        return Vec::new();
+    }
+    vec!["this node does not use the built-in OVN. Grow it by hand, as docs/growing.md describes".into()]
 }
 
 fn ports(plan: &Plan, account: &Account, standalone: Option<&Settings>) -> Vec<String> {

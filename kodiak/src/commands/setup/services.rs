@@ -34,7 +34,9 @@ pub fn start_node(account: &Account) -> Result<()> {
     if uses_systemd(account) {
         // For new entries in /etc/fstab.
         systemctl(&["daemon-reload"])?;
-        return systemctl(&["enable", "--now", NODE]);
+        systemctl(&["enable", NODE])?;
+        // The unit would fail beside a node that was started by hand.
+        return if is_running(account) { Ok(()) } else { systemctl(&["start", NODE]) };
     }
     if !is_running(account) {
         capture(&mut account.kodiak(&["up", "--detach"])).context("cannot start the node")?;
