@@ -81,13 +81,10 @@ pub fn prepare_conversion(folder: &Path, plan: &Plan) -> Result<()> {
 
 /// Completes the configuration of a member that has all its services.
 pub fn member(folder: &Path, plan: &Plan) -> Result<()> {
-    if plan.cloud.has_https && plan.task != Task::Join {
-        kodiak_node::https::enable(folder)?;
-    }
-
     let mut editor = Editor::open(folder)?;
+    let lacks_https = plan.cloud.has_https && editor.settings.tls.is_none();
     ensure!(
-        editor.settings.tls.is_some() || !plan.cloud.has_https,
+        !(lacks_https && plan.task == Task::Join),
         "the cloud has certificates that Kodiak does not issue. Add a [tls] section with this machine's to {}, and run \
          this command again",
         folder.join(data::CONFIG).display()
@@ -99,7 +96,12 @@ pub fn member(folder: &Path, plan: &Plan) -> Result<()> {
         run_guests(&mut editor, plan)?;
     }
     cloud_kit::enable(&editor.settings)?;
-    editor.save()
+    editor.save()?;
+
+    if lacks_https {
+        kodiak_node::https::enable(folder)?;
+    }
+    Ok(())
 }
 
 /// Makes the node a hypervisor, and a standby for the routers.
