@@ -64,6 +64,10 @@ impl Client {
 }
 
 impl Etcd {
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// Fails unless this member is part of a majority.
     pub async fn view(&self) -> Result<View> {
         // The members come first. A node records its membership before it joins etcd, so it is never taken for a stranger.

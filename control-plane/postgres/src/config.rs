@@ -90,6 +90,8 @@ pub(crate) fn patroni(folder: &Folder, own: &Node, members: &[&Node], programs: 
             "pg_hba": ["hostssl all all all cert", "hostssl replication all all cert"],
             "parameters": {
                 "unix_socket_directories": "",
+                // systemd deletes a login user's POSIX shared memory when that user logs out.
+                "dynamic_shared_memory_type": "mmap",
                 "ssl": "on",
                 "ssl_min_protocol_version": "TLSv1.3",
                 "ssl_ca_file": authority,

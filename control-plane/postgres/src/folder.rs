@@ -5,6 +5,7 @@
 //! | `postgres/`, `etcd/` | The data of those daemons, on a member |
 //! | `postgres.old/` | An outdated copy, until its replacement follows the primary |
 //! | `founding` | Exists while this node is to begin a new etcd cluster |
+//! | `recovering`, `restoring` | Exists until that command has finished |
 //! | `members.json` | The last known members |
 //! | `url` | The URL of those members, for `kodiak-sql` |
 //! | `synchronized` | Its time says when this node last had every commit |
@@ -43,6 +44,32 @@ pub(crate) struct Data {
     pub version: Option<u32>,
 }
 
+/// A command whose later steps must not be left out after an interruption.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Procedure {
+    /// From this node's copy.
+    Recovery,
+    /// From a backup.
+    Restore,
+}
+
+impl Procedure {
+    fn marker(self) -> &'static str {
+        match self {
+            Procedure::Recovery => "recovering",
+            Procedure::Restore => "restoring",
+        }
+    }
+
+    pub(crate) fn command(self) -> &'static str {
+        match self {
+            Procedure::Recovery => "kodiak database recover --force",
+            Procedure::Restore => "kodiak database restore",
+        }
+    }
+}
+
 impl Folder {
     /// The folder need not exist.
     pub fn new(path: &Path) -> Folder {
@@ -66,6 +93,23 @@ impl Folder {
     /// Whether the database has been created or recovered, and has not started since.
     pub fn is_founding(&self) -> bool {
         self.has(FOUNDING)
+    }
+
+    /// The procedure that has begun and not finished.
+    pub fn procedure(&self) -> Option<Procedure> {
+        [Procedure::Restore, Procedure::Recovery].into_iter().find(|procedure| self.has(procedure.marker()))
+    }
+
+    /// Durable when it returns.
+    pub async fn begin(&self, procedure: Procedure) -> Result<()> {
+        let _lock = self.lock().await?;
+        self.write(procedure.marker(), "")
+    }
+
+    /// Also ends a procedure that this one has made unnecessary.
+    pub fn finish_procedure(&self) -> Result<()> {
+        self.remove(Procedure::Recovery.marker())?;
+        self.remove(Procedure::Restore.marker())
     }
 
     /// When this node was last known to have every commit.

@@ -24,12 +24,13 @@ mod roster;
 mod status;
 mod steps;
 mod supervisor;
+mod timers;
 mod upgrade;
 mod view;
 
 pub use admin::{create, stop};
 pub use error::{Error, Result};
-pub use folder::Folder;
+pub use folder::{Folder, Procedure};
 pub use programs::{check_programs, check_user};
 pub use roster::{Node, Ports, Roster, Standing};
 pub use status::{Role, Status};

@@ -1,5 +1,7 @@
 //! What one node knows about the database.
 
+use std::time::{Duration, SystemTime};
+
 use serde::{Deserialize, Serialize};
 
 use crate::plan::Facts;
@@ -19,6 +21,12 @@ pub struct Status {
     pub standbys: Vec<String>,
     /// The standbys that confirm each commit, and may take over.
     pub synchronous: Vec<String>,
+    /// The members that have every commit, and may become the primary.
+    pub candidates: Vec<String>,
+    /// When the node last confirmed that it had every commit.
+    pub synchronized: Option<SystemTime>,
+    /// For how long the node has seen no quorum or no leader.
+    pub outage: Duration,
     /// Whether commits wait for a standby.
     pub needs_standby: bool,
     /// Whether the node's own etcd is a working voter.
@@ -63,6 +71,8 @@ impl Status {
                 Some(server) if server.is_copying() => Role::Copying,
                 _ => Role::Down,
             },
+            synchronized: facts.local.synchronized,
+            outage: facts.durations.without_quorum.max(facts.durations.without_leader),
             has_data: facts.local.data.is_some(),
             version: facts.membership.version,
             newest_version: facts.local.newest_version,
@@ -70,6 +80,9 @@ impl Status {
         };
         let Some(view) = &facts.view else { return status };
         status.has_quorum = true;
+        let candidates = view.last_primary().into_iter().chain(view.synchronous());
+        let candidates = candidates.filter_map(|label| facts.membership.labelled(label));
+        status.candidates = candidates.map(|member| member.name.clone()).collect();
         status.needs_standby = view.config.as_ref().is_some_and(|it| it["synchronous_mode_strict"] == true);
         status.votes =
             facts.own_etcd_responds && view.etcd_member(&facts.roster.own).is_some_and(|it| !it.is_learner);

@@ -13,7 +13,9 @@ use crate::error::Context;
 use crate::folder::{Data, ETCD, FOUNDING, OLD_POSTGRES, PATRONI_CONFIG, POSTGRES};
 use crate::plan::{Facts, Step};
 use crate::roster::Membership;
-use crate::view::{CONFIG_KEY, FAILOVER_KEY, HISTORY_KEYS, LEADER_KEY, MEMBERSHIP_KEY, SYNC_KEY, View};
+use crate::view::{
+    CONFIG_KEY, FAILOVER_KEY, HISTORY_KEYS, LEADER_KEY, MEMBERSHIP_KEY, SYNC_KEY, Server, View,
+};
 use crate::{Error, Folder, Node, Result, programs};
 
 /// A daemon that exits sooner than this after its start has failed, and waits for the rest of the time.
@@ -71,6 +73,7 @@ impl Executor {
             Step::RemoveEtcdMember(id) => etcd.remove(id).await,
             Step::PromoteEtcdMember(id) => etcd.promote(id).await,
             Step::SetPeerUrl(id) => etcd.set_peer_url(id, &facts.roster.own).await,
+            Step::Resign => self.resign(facts, etcd).await,
             Step::ReleaseLeadership => etcd.delete(view, LEADER_KEY).await,
             Step::Switchover if self.last_switchover.is_none_or(|last| last.elapsed() > SWITCHOVER_PAUSE) => {
                 etcd.set(view, FAILOVER_KEY, &json!({ "leader": view.leader })).await?;
@@ -95,6 +98,19 @@ impl Executor {
             membership.version = version;
         }
         etcd.set(view, MEMBERSHIP_KEY, &json!(membership)).await
+    }
+
+    /// Each acknowledged commit is on a standby, so the one that is further ahead has them all.
+    async fn resign(&self, facts: &Facts, etcd: &Etcd) -> Result<()> {
+        furthest_standby(facts, etcd).await?;
+        daemons::stop_postgres(&self.folder).await?;
+
+        // If this fails, the primary is still the only candidate, and starts again.
+        let view = etcd.view().await?;
+        if view.last_primary() != Some(&facts.label()) || !view.synchronous().is_empty() {
+            return Ok(());
+        }
+        set_candidate(etcd, &view, &furthest_standby(facts, etcd).await?).await
     }
 
     fn check_restart(&self, daemon: Daemon) -> Result<()> {
@@ -157,4 +173,25 @@ impl Executor {
 
 async fn set_candidate(etcd: &Etcd, view: &View, label: &str) -> Result<()> {
     etcd.set(view, SYNC_KEY, &json!({ "leader": label, "sync_standby": null })).await
+}
+
+/// Fails unless every standby tells its position.
+async fn furthest_standby(facts: &Facts, etcd: &Etcd) -> Result<String> {
+    let mut positions = Vec::new();
+    for member in facts.membership.members.iter().filter(|member| member.id != facts.roster.own.id) {
+        let server = match facts.roster.node(member) {
+            Some(node) => etcd.client().server(node).await.filter(Server::is_standby),
+            None => None,
+        };
+        let position = server.and_then(|it| it.xlog.received_location.max(it.xlog.replayed_location));
+        let unknown = || {
+            Error::Refused(format!("no standby follows its primary, and {} does not respond", member.name))
+        };
+        positions.push((position.ok_or_else(unknown)?, member.label()));
+    }
+    positions
+        .into_iter()
+        .max()
+        .map(|(_, label)| label)
+        .ok_or(Error::failed("hand over", "there is no standby"))
 }

@@ -14,6 +14,7 @@ use crate::error::Context;
 use crate::folder::OLD_POSTGRES;
 use crate::plan::{Durations, Facts, Local, MIN_FREE_BYTES, Step, plan};
 use crate::steps::Executor;
+use crate::timers::Timers;
 use crate::view::View;
 use crate::{Error, Folder, Node, Result, Role, Roster, Status, config, programs};
 
@@ -36,16 +37,6 @@ pub struct Supervisor {
     programs: Option<(Instant, Option<String>)>,
     timers: Timers,
     last_steps: Vec<Step>,
-}
-
-/// Since when each condition of [`Durations`] has held.
-#[derive(Default)]
-struct Timers {
-    without_quorum: Option<Instant>,
-    without_leader: Option<Instant>,
-    etcd_stuck: Option<Instant>,
-    standby_stuck: Option<Instant>,
-    replayed: Option<u64>,
 }
 
 impl Supervisor {
@@ -189,6 +180,8 @@ impl Supervisor {
             runs_postgres: self.running.has(Daemon::Postgres),
             has_etcd_state: self.folder.has_etcd_state(),
             is_founding: self.folder.is_founding(),
+            procedure: self.folder.procedure(),
+            synchronized: self.folder.last_synchronized(),
             data: self.folder.data(),
             has_old_data: self.folder.has(OLD_POSTGRES),
             is_full: self.folder.free_bytes() < MIN_FREE_BYTES,
@@ -281,34 +274,4 @@ async fn read_view(client: &Client, node: &Node) -> Option<(Etcd, View)> {
             None
         }
     }
-}
-
-impl Timers {
-    fn update(&mut self, facts: &Facts) -> Durations {
-        let status = Status::of(facts);
-        let replayed = facts.own_server.as_ref().and_then(|server| server.xlog.replayed_location);
-        // A standby that keeps restarting has no position in between, which is no progress.
-        let has_progressed =
-            replayed.is_some() && std::mem::replace(&mut self.replayed, replayed) != replayed;
-        let is_standby_stuck = status.primary.as_ref().is_some_and(|name| *name != facts.roster.own.name)
-            && facts.is_member()
-            && !status.standbys.contains(&facts.roster.own.name)
-            && status.role != Role::Copying
-            && !has_progressed;
-        let lacks_leader = facts.view.as_ref().is_some_and(|view| view.leader.is_none());
-        Durations {
-            without_quorum: held_for(&mut self.without_quorum, !status.has_quorum),
-            without_leader: held_for(&mut self.without_leader, lacks_leader),
-            etcd_stuck: held_for(
-                &mut self.etcd_stuck,
-                status.has_quorum && facts.local.runs_etcd && !status.votes,
-            ),
-            standby_stuck: held_for(&mut self.standby_stuck, is_standby_stuck),
-        }
-    }
-}
-
-fn held_for(since: &mut Option<Instant>, holds: bool) -> Duration {
-    *since = holds.then(|| since.unwrap_or_else(Instant::now));
-    since.map_or(Duration::ZERO, |since| since.elapsed())
 }

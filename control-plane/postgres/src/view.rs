@@ -81,6 +81,7 @@ pub(crate) struct Server {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Position {
+    pub received_location: Option<u64>,
     pub replayed_location: Option<u64>,
 }
 

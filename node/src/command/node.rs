@@ -13,6 +13,7 @@ use crate::command::{Command, Context, Effect, Outcome};
 use crate::config::data;
 use crate::config::endpoints::data_option;
 use crate::config::settings::Settings;
+use crate::control_plane::managed;
 use crate::health::UnlistedLoss;
 use crate::object_plane::last_copy::{Departure, FORCE};
 use crate::operator::Operator;
@@ -136,6 +137,9 @@ fn apply(
 ) -> Result<Outcome> {
     let mut operator = Operator::open(folder)?;
     space.before_change(folder, &change)?;
+    if let Change::Remove { name, force: false } = &change {
+        managed::check_departure(&operator, name)?;
+    }
 
     let loss = unlisted_loss(folder, &change)?;
     let is_own_departure = leaving.unwrap_or(name) == operator.node;
@@ -229,6 +233,7 @@ fn checked_replacement(folder: &Path, old: &str, new: &str) -> Result<Change> {
         "{old} has never run, and {new} is down. Name the old node first: kodiak node replace {new} {old}"
     );
     if has_failed(old) {
+        managed::check_departure(&operator, old)?;
         Departure::of_node(old).check_from_command(&Settings::load(&folder.join(data::CONFIG))?, FORCE)?;
     }
     if old == new {

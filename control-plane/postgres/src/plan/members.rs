@@ -38,16 +38,19 @@ pub(super) fn step(facts: &Facts) -> Option<Step> {
         Standing::Eligible if !facts.is_member() && membership.members.len() < MEMBERS => {
             Some(facts.if_able(Step::SetMembership(membership.with(own.member()))))
         }
-        Standing::Leaving if facts.is_member() && has_primary_that_stays(facts, view) => {
+        Standing::Leaving if facts.is_member() && can_be_spared(facts, view) => {
             Some(Step::SetMembership(membership.without(own.id)))
         }
         _ => None,
     }
 }
 
-fn has_primary_that_stays(facts: &Facts, view: &View) -> bool {
+/// Whether commits go on without this member.
+fn can_be_spared(facts: &Facts, view: &View) -> bool {
     let leader = view.leader.as_deref().and_then(|label| view.node(&facts.roster, label));
-    facts.primary.is_some() && leader.is_some_and(|node| node.standing != Standing::Leaving)
+    let Some((leader, primary)) = leader.zip(facts.primary.as_ref()) else { return false };
+    let third = facts.membership.members.iter().find(|it| ![leader.id, facts.roster.own.id].contains(&it.id));
+    leader.standing != Standing::Leaving && third.is_none_or(|member| primary.waits_for(&member.label()))
 }
 
 /// Keeps Patroni's shared settings in line with the members. A standby starts only when this has nothing to do.

@@ -9,11 +9,11 @@ mod postgres;
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::Roster;
 use crate::config::Commits;
-use crate::folder::Data;
+use crate::folder::{Data, Procedure};
 use crate::roster::Membership;
 use crate::view::{Server, View};
 
@@ -44,6 +44,8 @@ pub(crate) struct Local {
     pub runs_postgres: bool,
     pub has_etcd_state: bool,
     pub is_founding: bool,
+    pub procedure: Option<Procedure>,
+    pub synchronized: Option<SystemTime>,
     pub data: Option<Data>,
     pub has_old_data: bool,
     pub is_full: bool,
@@ -62,6 +64,8 @@ pub(crate) struct Durations {
     pub etcd_stuck: Duration,
     /// There is a primary, but this member neither follows it nor makes progress.
     pub standby_stuck: Duration,
+    /// This node's primary has lost both standbys at once.
+    pub abandoned: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,6 +95,8 @@ pub(crate) enum Step {
     ReleaseLeadership,
     /// Asks the leader's Patroni to hand over to a synchronous standby.
     Switchover,
+    /// Stops this node's primary, which no standby can reach, in favour of the standby that is further ahead.
+    Resign,
     /// Moves this member's data aside, so that Patroni takes a new copy.
     RetireData,
     DeleteOldData,
@@ -100,8 +106,11 @@ pub(crate) fn plan(facts: &Facts) -> Vec<Step> {
     if facts.local.is_founding {
         return vec![members::found(facts)];
     }
+    let unfinished = facts.local.procedure.map(|procedure| {
+        Step::Report(format!("`{}` has not finished. If it has ended, run it again", procedure.command()))
+    });
     let steps = [members::step(facts), members::commits(facts), etcd::step(facts), postgres::step(facts)];
-    steps.into_iter().flatten().collect()
+    steps.into_iter().flatten().chain(unfinished).collect()
 }
 
 impl Facts {

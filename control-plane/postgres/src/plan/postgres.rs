@@ -8,6 +8,7 @@ use crate::view::View;
 
 /// How long a former primary lets its synchronous standbys go first.
 pub(super) const STANDBYS_FIRST: Duration = Duration::from_secs(25);
+pub(super) const MAX_ABANDONED: Duration = Duration::from_secs(10);
 pub(super) const MAX_STUCK: Duration = Duration::from_secs(60);
 
 pub(super) fn step(facts: &Facts) -> Option<Step> {
@@ -79,6 +80,10 @@ fn start(facts: &Facts, view: &View) -> Option<Step> {
 }
 
 fn while_running(facts: &Facts, view: &View) -> Option<Step> {
+    if facts.durations.abandoned >= MAX_ABANDONED {
+        return Some(Step::Resign);
+    }
+
     let stays =
         |label: &str| view.node(&facts.roster, label).is_some_and(|it| it.standing != Standing::Leaving);
     let has_successor = view.synchronous().into_iter().any(stays);

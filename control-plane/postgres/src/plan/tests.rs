@@ -263,3 +263,23 @@ fn standbys_stop_for_an_upgrade_and_keep_their_data_until_the_new_primary_runs()
     assert_eq!(plan(&Facts { primary: None, ..facts.clone() }), []);
     assert_eq!(plan(&facts), [Step::RetireData]);
 }
+
+#[test]
+fn a_leaving_standby_stays_while_it_alone_confirms_commits() {
+    let mut facts = healthy(2);
+    facts.roster.own.standing = Standing::Leaving;
+    assert_eq!(plan(&facts), [Step::SetMembership(membership(&[1, 3]))]);
+
+    facts.primary.as_mut().unwrap().replication = vec![stream(2)];
+    assert_eq!(plan(&facts), []);
+
+    facts.set_members(&[1, 2]);
+    assert_eq!(plan(&facts), [Step::SetMembership(membership(&[1]))]);
+}
+
+#[test]
+fn a_primary_that_no_standby_reaches_resigns() {
+    let mut facts = healthy(1);
+    facts.durations.abandoned = postgres::MAX_ABANDONED;
+    assert_eq!(plan(&facts), [Step::Resign]);
+}

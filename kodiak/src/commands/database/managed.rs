@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use kodiak_node::config::data;
 use kodiak_node::control_plane::managed::adoption::{self, Outcome};
-use kodiak_node::control_plane::managed::recovery::{self, Recovery};
-use kodiak_node::control_plane::managed::upgrade;
+use kodiak_node::control_plane::managed::recovery::Recovery;
+use kodiak_node::control_plane::managed::{restore, upgrade};
 use kodiak_node::output::say;
 use kodiak_node::text::age;
 use kodiak_service::db::transfer::Nul;
@@ -24,7 +24,8 @@ If they are merely cut off, the cloud splits in two. One lost machine of three n
 pub const RESTORE: &str = "Examples:
   kodiak database restore
   kodiak database restore --copy 2026-12-17T06:00:00.000000Z
-Changes since the backup are lost, and all identity tokens end. The other nodes must be running.";
+Changes since the backup are lost, and all identity tokens end. Run it on a member of the database, while the other
+nodes run.";
 pub const UPGRADE: &str = "Example: kodiak database upgrade
 Run it on the node that has the primary, after every member has the new version. The APIs and the volumes pause until
 the data is converted and a standby has copied it. S3 and Swift continue for the users of kodiak.toml.";
@@ -92,10 +93,7 @@ pub fn recover(arguments: Recover) -> Result<()> {
     say!("All identity tokens will end.");
     ensure!(arguments.force, "nothing was changed. To go ahead, repeat the command with --force");
 
-    if !recovery.lost.is_empty() {
-        abandon::remove_lost(&folder, &recovery.lost)?;
-    }
-    recovery.run()?;
+    recovery.run(|lost| abandon::remove_lost(&folder, lost))?;
     say!("The database runs again. Check `kodiak status`, and add machines with `kodiak setup`.");
     Ok(())
 }
@@ -114,7 +112,7 @@ fn possible_loss(synchronized: Option<SystemTime>) -> String {
 pub fn restore(arguments: Restore) -> Result<()> {
     let node = Node { data: arguments.data, config: None }.lock()?;
     let folder = node.config.parent().unwrap_or(Path::new("/"));
-    let restored = recovery::restore(folder, &node.settings, arguments.copy, arguments.from)?;
+    let restored = restore::run(folder, &node.settings, arguments.copy, arguments.from)?;
     say!("Restored backup {restored}. All identity tokens have ended.");
     say!("Start this node, and restart any others.");
     Ok(())

@@ -90,6 +90,12 @@ fn leave_external(folder: &Path, settings: &Settings) -> Result<Option<String>> 
     if node == *own && copy.exists() {
         migration::rename(&copy, &settings.database.file)?;
     }
+    let unused = managed::default_folder(folder)?;
+    if node != *own && unused.is_founding() {
+        // This node's own attempt failed before the mark, so nothing was loaded into that database.
+        std::fs::remove_dir_all(unused.path())
+            .context("cannot remove the empty database of an earlier attempt")?;
+    }
     data::write_secret(&folder.join(data::CONFIG), edited.as_bytes())?;
     Ok(Some(node).filter(|node| node != own))
 }

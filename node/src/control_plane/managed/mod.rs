@@ -2,9 +2,10 @@
 
 pub mod adoption;
 pub mod recovery;
+pub mod restore;
 pub mod upgrade;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kodiak_postgres::Status;
 
 use crate::config::settings::Settings;
@@ -41,6 +42,22 @@ fn peers(operator: &Operator) -> Vec<Peer> {
             database: report.database,
         })
         .collect()
+}
+
+/// Refuses to give up a member of the database, unless another one has every commit. Blocks.
+pub(crate) fn check_departure(operator: &Operator, name: &str) -> Result<()> {
+    let peers = peers(operator);
+    let statuses = || peers.iter().filter_map(Peer::status);
+    let is_member = statuses().any(|status| status.members.iter().any(|member| member == name));
+    let is_other = |node: &String| node != name && peers.iter().any(|peer| peer.name == *node && peer.is_up);
+    let has_successor =
+        statuses().any(|status| status.primary.iter().chain(&status.candidates).any(is_other));
+    ensure!(
+        !is_member || has_successor,
+        "{name} may have the only current copy of the database. Start it, and wait until `kodiak status` names a \
+         standby. If it is lost, see `kodiak database recover --help`"
+    );
+    Ok(())
 }
 
 fn require_managed(settings: &Settings) -> Result<Managed> {
