@@ -132,8 +132,8 @@ def test_a_joining_machine_checks_names_clocks_and_the_way_to_the_others(lan: La
     assert "only a token" in refusal(second, line.split(".")[0])
     late = ["env", "FAKETIME_DONT_FAKE_MONOTONIC=1", "faketime", "-f", "-5m"]
     assert "the clocks of this machine and n1 differ" in refusal(second, line, wrapper=late)
-    first.run("nft", "add rule ip faults input tcp dport 8082 drop", user="root")
-    assert "a firewall blocks these TCP ports of n1: [8082]" in refusal(second, line)
+    first.run("nft", "add rule ip faults input tcp dport 8080 drop", user="root")
+    assert "a firewall blocks these TCP ports of n1: [8080]" in refusal(second, line)
     first.refuse(second)
     assert "cannot reach n1" in refusal(second, line)
     assert not second.path(DATA).exists()

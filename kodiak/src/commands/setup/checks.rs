@@ -226,7 +226,7 @@ fn members(plan: &Plan, line: &Line) -> Result<Vec<String>> {
         }
         has_answer = true;
 
-        let blocked = blocked_ports(*address, &plan.cloud.ports());
+        let blocked = blocked_ports(*address, &plan.cloud.ports_between_machines());
         if !blocked.is_empty() {
             problems.push(format!("a firewall blocks these TCP ports of {name}: {blocked:?}. Open them"));
         }

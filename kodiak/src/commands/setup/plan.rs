@@ -144,6 +144,13 @@ impl Cloud {
         }
         all
     }
+
+    /// Those of them to which the machines connect themselves.
+    pub fn ports_between_machines(&self) -> Vec<u16> {
+        let mut all = self.ports();
+        all.retain(|port| ![METRICS_PORT, CONSOLE_PORT, ports::DASHBOARD].contains(port));
+        all
+    }
 }
 
 /// It holds no secret, because an unfinished run leaves it in the data directory.
