@@ -22,7 +22,7 @@ from .workers import Workers
 #: Seconds of changes that a rolled-back folder lacks.
 ROLLBACK_SECONDS = 8
 #: A short fault ends before a failover, or around one: Patroni's leader key lasts 20 seconds.
-SHORT_SECONDS = (0, 25)
+SHORT_SECONDS = (1, 25)
 #: The check for service begins this long after the start of a long fault.
 LONG_SECONDS = (0, 10)
 #: A fault of one daemon shows only when the leader key has expired.
@@ -48,6 +48,7 @@ class Fault:
     extent: Extent
     inject: Callable[[Cloud, Machine], AbstractContextManager[None]]
     long_seconds: tuple[int, int] = LONG_SECONDS
+    reboots: bool = False
     #: An external Patroni needs an operator after this fault.
     damages_folders: bool = False
 
@@ -196,8 +197,8 @@ def roll_back(folders: Sequence[str], cloud: Cloud, machine: Machine) -> Iterato
 DAEMONS = ["postgres", "patroni", "etcd"]
 FOLDERS = {"postgres": ["postgres"], "etcd": ["etcd"], "both": ["postgres", "etcd"]}
 FAULTS = [
-    Fault("power-off", Extent.MACHINE, power_off),
-    Fault("power-cut", Extent.CLOUD, power_cut),
+    Fault("power-off", Extent.MACHINE, power_off, reboots=True),
+    Fault("power-cut", Extent.CLOUD, power_cut, reboots=True),
     Fault("kill-kodiak", Extent.PART, kill_kodiak),
     *(Fault(f"kill-{it}", Extent.PART, partial(kill, it)) for it in DAEMONS),
     Fault("pause-machine", Extent.MACHINE, pause_machine),
@@ -209,7 +210,7 @@ FAULTS = [
     Fault("cut-link", Extent.LINK, cut_link),
     Fault("fill-disk", Extent.PART, fill_disk, DAEMON_SECONDS),
     *(
-        Fault(f"{verb}-{name}", Extent.PART, partial(damage, folders), damages_folders=True)
+        Fault(f"{verb}-{name}", Extent.PART, partial(damage, folders), reboots=True, damages_folders=True)
         for verb, damage in [("lose", lose), ("roll-back", roll_back)]
         for name, folders in FOLDERS.items()
     ),
@@ -252,5 +253,7 @@ def parse(text: str, seed: int) -> list[Step]:
 def _step(fault: Fault, role: Role, length: str, numbers: random.Random) -> Step:
     if {"long": True, "short": False}[length]:
         return Step(fault, role, numbers.uniform(*fault.long_seconds), is_long=True)
+
     # A machine that returns at once still holds its leases, which is the harder case.
-    return Step(fault, role, numbers.choice([0, numbers.uniform(*SHORT_SECONDS)]), is_long=False)
+    is_instant = fault.reboots and numbers.random() < 0.5
+    return Step(fault, role, 0 if is_instant else numbers.uniform(*SHORT_SECONDS), is_long=False)
