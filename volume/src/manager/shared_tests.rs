@@ -226,6 +226,26 @@ async fn a_volume_in_the_store_follows_its_client_and_migrates_without_a_copy() 
 }
 
 #[tokio::test]
+async fn a_client_that_a_peer_has_detached_cannot_write_beside_the_next_one() {
+    on_each_cluster(async |cluster| {
+        let a = cluster.node("a", Role::All).await;
+        let b = cluster.node("b", Role::All).await;
+        let volume = cluster.available(&a.create().await.id).await;
+        let (attachment, old) = a.attach(&volume, "a").await;
+
+        // As after an outage of the database.
+        cluster.expire_heartbeats("a").await;
+        b.volumes.detach(&attachment).await.unwrap();
+        let (_attachment, new) = a.attach(&volume, "a").await;
+
+        new.write(0, Bytes::from("new!")).await.unwrap();
+        assert!(old.write(0, Bytes::from("late")).await.and(old.flush().await).is_err());
+        assert_eq!(new.read(0..4).await.unwrap().concat(), b"new!");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_peer_takes_over_volumes_and_jobs_but_waits_until_an_attached_volume_is_detached() {
     on_each_cluster(async |cluster| {
         let (a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);

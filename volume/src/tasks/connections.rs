@@ -2,7 +2,7 @@
 
 use kodiak_service::Result;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Record, Write, execute};
+use kodiak_service::db::{Record, Write, execute, row};
 use kodiak_service::queue::{Event, Task};
 use kodiak_service::values;
 use serde::{Deserialize, Serialize};
@@ -52,6 +52,10 @@ impl Task for Connect {
 
     async fn act(&mut self, _: Step, backend: &Backend) -> Result<()> {
         backend.remove_stale_sockets(Some(&self.volume)).await?;
+        if !self.shared && !is_connected(backend, &self.volume).await? {
+            // If another node took this one for down and recorded the last detach, that client is still being served.
+            backend.exports.stop(&self.volume).await?;
+        }
         let private = self.attachment.as_ref().filter(|_| wants_private_socket(&self.connector));
         if let Some(attachment) = private {
             backend.add_private_socket(attachment, &self.volume).await?;
@@ -169,6 +173,11 @@ impl Task for Disconnect {
         }
         store::follow_attachments(db, &self.volume).await
     }
+}
+
+async fn is_connected(backend: &Backend, volume: &str) -> Result<bool> {
+    let sql = "SELECT id FROM volume_attachments WHERE volume_id = $1 AND connection IS NOT NULL LIMIT 1";
+    Ok(row(&mut *backend.db.read().await?, sql, values![volume]).await?.is_some())
 }
 
 /// A node that was down finishes its old jobs when it returns. They must not end an export that another node serves by then.
