@@ -240,7 +240,7 @@ failover: dev ## Inject 200 faults into a cloud of three machines, and check its
 
 setup-test: dev ## Create, grow and repair clouds with `kodiak setup`, on machines in namespaces (needs root)
 	@scripts/packages $(CLOUD_PACKAGES) $(FAILOVER_PACKAGES) faketime
-	@tests/failover/run tests/setup $(ARGS)
+	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image tests/failover/run tests/setup $(ARGS)
 
 dashboard: dev ## Test every flow of the dashboard in Chromium, a real guest's console, and Horizon
 	@scripts/packages $(CLOUD_PACKAGES) rclone

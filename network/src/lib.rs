@@ -57,6 +57,7 @@ pub struct Networks {
     changed: Arc<Notify>,
     feeds: Arc<drivers::linuxbridge::Feeds>,
     tunnels: Arc<api::Tunnels>,
+    lost_nodes: kodiak_service::heartbeat::LostNodes,
 }
 
 /// Migrates the database and opens the service. [`Networks::background`] must run as well.
@@ -82,6 +83,7 @@ pub fn open(settings: Settings, given: Dependencies) -> BoxFuture<'static, Resul
             changed: Arc::default(),
             feeds: Arc::default(),
             tunnels: Arc::default(),
+            lost_nodes: Default::default(),
         })
     })
 }

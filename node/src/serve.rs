@@ -195,6 +195,7 @@ impl Process<'_> {
             is_serving: Arc::default(),
             lifecycle: Arc::new(Lifecycle::new(store.clone())),
             address,
+            lost_nodes: Arc::default(),
             stop_check: StopCheck::new(settings, folder),
             health: Monitor::new(settings, folder, transport.tls.clone()),
             commands,
@@ -302,6 +303,9 @@ impl Server<'_> {
         self.running.reloader.front.get_or_init(|| Arc::downgrade(&outbound.front));
         self.running.commands.connect(&outbound.front);
         self.running.start_address_election(stopped);
+        if let Some((membership, peers)) = self.running.cluster() {
+            tokio::spawn(self.running.lost_nodes.clone().run(membership, peers, self.stop.subscribe()));
+        }
         if let Some(listener) = metrics {
             tokio::spawn(metrics::serve(listener, self.running.clone()));
         }

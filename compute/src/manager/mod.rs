@@ -97,6 +97,7 @@ pub struct Parts {
     pub(crate) tunnels: GatewayState,
     node: Node,
     started_at: Timestamp,
+    lost_nodes: kodiak_service::heartbeat::LostNodes,
 }
 
 impl Deref for Compute {

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Connection, Select};
+use kodiak_service::db::{Connection, Select, execute};
 use kodiak_service::{Result, heartbeat, values};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -92,6 +92,31 @@ fn marked() -> Select<Server> {
 }
 
 impl Compute {
+    /// Lets the servers of a member be recovered as soon as `is_lost` holds for a node's name.
+    #[doc(hidden)]
+    pub fn find_lost_nodes_with(&self, is_lost: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        self.lost_nodes.find_with(is_lost);
+    }
+
+    fn is_lost(&self, host: &Service) -> bool {
+        host.node.as_ref().is_some_and(|node| self.lost_nodes.has_failed(node, host.updated_at))
+    }
+
+    /// Marks the hosts of lost nodes as down.
+    async fn expire_lost(&self, hosts: &mut [Service]) -> Result<()> {
+        for host in hosts.iter_mut().filter(|it| heartbeat::is_up(it.updated_at) && self.is_lost(it)) {
+            let expired = heartbeat::expired();
+            let sql = "UPDATE compute_services SET updated_at = $1 WHERE id = $2 AND updated_at = $3";
+            let mut db = self.db.write().await?;
+            let changed = execute(&mut db, sql, values![expired, host.id, host.updated_at]).await?;
+            db.commit().await?;
+            if changed > 0 {
+                host.updated_at = expired;
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn keep_servers_available(self, stop: watch::Receiver<bool>) {
         let controller = Mutex::new(Controller::new());
         let round = || async { self.recover_servers(&mut *controller.lock().await).await };
@@ -99,13 +124,15 @@ impl Compute {
     }
 
     pub(crate) async fn recover_servers(&self, controller: &mut Controller) -> Result<()> {
-        let mut db = self.db.read().await?;
-        let hosts = Select::<Service>::new().equal("role", Role::Compute).all(&mut db).await?;
-        let servers = waiting(&mut db, &hosts).await?;
-        drop(db);
+        let hosts = Select::<Service>::new().equal("role", Role::Compute);
+        let mut hosts = hosts.all(&mut *self.db.read().await?).await?;
+        self.expire_lost(&mut hosts).await?;
+        let mut servers = waiting(&mut *self.db.read().await?, &hosts).await?;
         metrics::gauge!("kodiak_compute_servers_awaiting_recovery").set(servers.len() as f64);
         if !controller.may_act(&hosts) {
-            return Ok(());
+            // The grace is for hosts that may yet reconnect.
+            let lost: Vec<&String> = hosts.iter().filter(|it| self.is_lost(it)).map(|it| &it.host).collect();
+            servers.retain(|server| server.host.as_ref().is_some_and(|host| lost.contains(&host)));
         }
         controller.refused.retain(|_, at| at.elapsed() < RETRY);
         let mut started = 0;

@@ -76,6 +76,7 @@ impl Compute {
             machine: None,
             node: given.node,
             started_at: Timestamp::now(),
+            lost_nodes: Default::default(),
             settings,
             db,
             clients,

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
+use kodiak_service::clock::Timestamp;
+use kodiak_service::db::execute;
 use kodiak_service::testing::until;
+use kodiak_service::values;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -92,6 +95,33 @@ async fn two_conductors_recover_each_server_once_and_leave_local_disks_alone() {
         assert_eq!(cloud.list(ADMIN, "/v2.1/os-migrations").await.len(), 2);
         cloud.start_host("h1").await;
         until(async || cloud.guests_on("h1").await.len(), |guests| *guests == 1).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_server_of_a_lost_node_waits_neither_for_the_timeout_nor_for_the_grace() {
+    on_hosts(&["h1"], async |cloud| {
+        let id = cloud.boot_on("h1", marked("True")).await;
+        cloud.stop_host("h1").await;
+        let round_after = async |silent_seconds| {
+            let mut db = cloud.compute.db.write().await.unwrap();
+            let last = Timestamp::now().before(Duration::from_secs(silent_seconds));
+            let sql = "UPDATE compute_services SET node = 'n1', updated_at = $1 WHERE host = 'h1'";
+            execute(&mut db, sql, values![last]).await.unwrap();
+            db.commit().await.unwrap();
+            cloud.compute.recover_servers(&mut Controller::new()).await.unwrap();
+        };
+
+        round_after(25).await;
+        check(cloud, &id, Active, "h1").await;
+
+        cloud.compute.find_lost_nodes_with(|node| node == "n1");
+        round_after(0).await;
+        check(cloud, &id, Active, "h1").await;
+
+        round_after(25).await;
+        check(cloud, &id, Active, "local").await;
     })
     .await;
 }

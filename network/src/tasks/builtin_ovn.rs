@@ -66,6 +66,12 @@ impl Networks {
         }))
     }
 
+    /// Lets a standby take the built-in OVN over as soon as `is_lost` holds for a node's name.
+    #[doc(hidden)]
+    pub fn find_lost_nodes_with(&self, is_lost: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        self.lost_nodes.find_with(is_lost);
+    }
+
     async fn take_part_in_failover(self, node: String, is_alive: IsAlive, stop: watch::Receiver<bool>) {
         let expired_rounds = Mutex::new(0);
         let elect = || async { self.elect(&node, &is_alive, &mut *expired_rounds.lock().await).await };
@@ -82,7 +88,7 @@ impl Networks {
             }
             drop(db);
             let grace = if is_alive(&holder) { GRACE_ROUNDS_WHILE_ALIVE } else { GRACE_ROUNDS };
-            if rounds < grace {
+            if rounds < grace && !self.lost_nodes.contains(&holder) {
                 // A round counts only if the active node could have renewed: a database may serve only reads.
                 let mut db = self.db.write().await?;
                 backend::lease(&mut db, &format!("{LEASE} standby {node}"), node, Duration::ZERO).await?;

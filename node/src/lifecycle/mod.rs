@@ -6,6 +6,7 @@
 
 mod call_back;
 mod keep_alive;
+pub mod lost_nodes;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};

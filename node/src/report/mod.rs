@@ -71,6 +71,8 @@ pub struct Report {
     pub routers: Option<RouterState>,
     /// The node's own address for cluster traffic.
     pub ip: Option<IpAddr>,
+    /// The nodes whose machines do not answer this one at all.
+    pub unreachable: BTreeSet<String>,
 }
 
 impl Report {

@@ -26,6 +26,7 @@ use crate::control_plane::state::State;
 use crate::health::may_stop::StopCheck;
 use crate::health::{FactSources, Facts, Monitor};
 use crate::lifecycle::Lifecycle;
+use crate::lifecycle::lost_nodes::LostNodes;
 use crate::object_plane::devices::Inventory;
 use crate::object_plane::losses::LossWatch;
 use crate::object_plane::readiness::Probe;
@@ -49,6 +50,7 @@ pub struct RunningNode {
     pub is_serving: Arc<AtomicBool>,
     pub lifecycle: Arc<Lifecycle>,
     pub address: SharedAddress,
+    pub lost_nodes: Arc<LostNodes>,
     pub stop_check: StopCheck,
     pub health: Monitor,
     pub commands: Arc<Runner>,

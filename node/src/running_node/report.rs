@@ -139,6 +139,7 @@ impl RunningNode {
             address: self.address.state(self.address_fitness()),
             database: self.database.as_ref().map(Watcher::state),
             routers: self.routers(),
+            unreachable: self.lost_nodes.unreachable(),
             ip: self.health.settings().cluster.listen.map(|address| address.ip()),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),

@@ -160,6 +160,10 @@ impl Environment<'_> {
             start_volume_worker(listeners, &mut wiring).await?;
         }
         let Wiring { compute, volumes, networks, host, mut tasks, .. } = wiring;
+        let lost = &self.running.lost_nodes;
+        compute.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
+        volumes.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
+        networks.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
         *self.running.host.lock() = networks.map(|_| host);
         if has_api {
             let reloaded = self.running.reloader.settings();

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use kodiak_service::db::{Record, Select, execute, row};
-use kodiak_service::{Result, values};
+use kodiak_service::{Result, heartbeat, values};
 use tokio::sync::watch;
 
 use super::Volumes;
@@ -16,6 +16,31 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const GRACE: Duration = Duration::from_secs(15);
 
 impl Volumes {
+    /// Lets this node take volumes over as soon as `is_lost` holds for a node's name.
+    #[doc(hidden)]
+    pub fn find_lost_nodes_with(&self, is_lost: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        self.lost_nodes.find_with(is_lost);
+    }
+
+    pub(super) fn is_lost(&self, service: &Service) -> bool {
+        self.lost_nodes.has_failed(service.machine(), service.updated_at)
+    }
+
+    /// Marks the services of lost nodes as down, so that their volumes can be detached elsewhere.
+    async fn expire_lost(&self, services: &mut [Service]) -> Result<()> {
+        for service in services.iter_mut().filter(|it| it.is_up() && self.is_lost(it)) {
+            let expired = heartbeat::expired();
+            let sql = "UPDATE volume_services SET updated_at = $1 WHERE id = $2 AND updated_at = $3";
+            let mut db = self.db.write().await?;
+            let changed = execute(&mut db, sql, values![expired, service.id, service.updated_at]).await?;
+            db.commit().await?;
+            if changed > 0 {
+                service.updated_at = expired;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks for failed back ends until `stop` is set.
     pub(super) async fn watch_peers(self, mut stop: watch::Receiver<bool>) {
         let watch = async {
@@ -46,6 +71,7 @@ impl Volumes {
             // The others may be silent for the same reason. Their time starts when the store is back.
             services.clear();
         }
+        self.expire_lost(&mut services).await?;
         self.silence.observe(&services);
         let down: Vec<&Service> = services.iter().filter(|service| !service.is_up()).collect();
         down_since.retain(|id, _| down.iter().any(|service| service.id == *id));
@@ -53,7 +79,7 @@ impl Volumes {
             let since = *down_since.entry(failed.id.clone()).or_insert_with(Instant::now);
             let Some(peers) = Peers::among(failed, &services) else { continue };
             let heir = peers.targets().next().filter(|heir| heir.machine() == self.settings.host);
-            if let Some(heir) = heir.filter(|_| since.elapsed() >= grace) {
+            if let Some(heir) = heir.filter(|_| since.elapsed() >= grace || self.is_lost(failed)) {
                 self.take_over(&failed.pool(), heir).await?;
             }
         }

@@ -115,6 +115,7 @@ pub struct Parts {
     /// Whether this process takes the jobs that send events to the compute service.
     takes_events: watch::Sender<bool>,
     silence: resume::Silence,
+    lost_nodes: kodiak_service::heartbeat::LostNodes,
     /// Whether this node is cut off from the object store.
     is_isolated: watch::Sender<bool>,
     /// Whether this process has tried once to export each attached volume.
@@ -192,6 +193,7 @@ impl Volumes {
             takes_events: watch::Sender::new(false),
             compute: Arc::default(),
             silence: resume::Silence::default(),
+            lost_nodes: Default::default(),
             is_isolated: watch::Sender::new(false),
             has_exported: watch::Sender::new(false),
             store_free_bytes: u64::MAX.into(),

@@ -99,7 +99,8 @@ impl Volumes {
 
     /// This node's back end for the volumes of a failed one.
     fn heir(&self, peers: Option<Peers>) -> Option<Service> {
-        let peers = peers.filter(|peers| self.silence.checks(&peers.current) >= Some(SILENT_CHECKS))?;
+        let has_failed = |it: &Service| self.silence.checks(it) >= Some(SILENT_CHECKS) || self.is_lost(it);
+        let peers = peers.filter(|peers| has_failed(&peers.current))?;
         peers.targets().find(|target| target.machine() == self.settings.host).cloned()
     }
 

@@ -393,6 +393,38 @@ async fn events_are_left_to_the_process_that_has_a_compute_service() {
 }
 
 #[tokio::test]
+async fn the_volumes_of_a_lost_node_move_at_once_unless_it_still_sends_heartbeats() {
+    on_each_cluster(async |cluster| {
+        let mut a = cluster.node("a", Role::All).await;
+        let b = cluster.node("b", Role::All).await;
+        let volume = cluster.available(&a.create().await.id).await;
+        a.tasks.shutdown().await;
+        let check = async || b.volumes.fail_over(&mut HashMap::new(), Duration::from_secs(15)).await.unwrap();
+        let set_heartbeat = async |seconds_ago| {
+            let mut db = cluster.db.write().await.unwrap();
+            let time = Timestamp::now().before(Duration::from_secs(seconds_ago));
+            let sql = "UPDATE volume_services SET updated_at = $1 WHERE host LIKE 'a%'";
+            execute(&mut db, sql, values![time]).await.unwrap();
+            db.commit().await.unwrap();
+        };
+
+        set_heartbeat(25).await;
+        check().await;
+        assert_eq!(cluster.host_of(&volume).await, "a@store#store");
+
+        b.volumes.find_lost_nodes_with(|node| node == "a");
+        set_heartbeat(0).await;
+        check().await;
+        assert_eq!(cluster.host_of(&volume).await, "a@store#store");
+
+        set_heartbeat(25).await;
+        check().await;
+        assert_eq!(cluster.host_of(&volume).await, "b@store#store");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn an_attached_volume_follows_its_only_server_away_from_a_silent_node() {
     on_each_cluster(async |cluster| {
         let (mut a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
