@@ -159,7 +159,7 @@ mistakes-smoke: dev ## Check that a wrong placement key, an edited erasure code 
 
 failover-smoke: dev ## Take the database's machines from a cloud of three, and check its history (needs root)
 	@scripts/packages $(FAILOVER_PACKAGES)
-	@KODIAK_FAULTS=$(FAILOVER_SMOKE) tests/failover/run tests/failover -k "not external"
+	@KODIAK_FAULTS=$(FAILOVER_SMOKE) tests/failover/run tests/failover -k "not external and not test_managed_database"
 
 ##@ Parts of `make test-all`
 
@@ -236,7 +236,7 @@ hosts: dev ## Test migration, evacuation and random kills on three hosts in netw
 
 failover: dev ## Inject 200 faults into a cloud of three machines, and check its history (needs root; ARGS="-k managed")
 	@scripts/packages $(FAILOVER_PACKAGES)
-	@tests/failover/run tests/failover $(ARGS)
+	@usr=$$(tests/failover/debian13) && KODIAK_DEBIAN13=$$usr tests/failover/run tests/failover $(ARGS)
 
 setup-test: dev ## Create, grow and repair clouds with `kodiak setup`, on machines in namespaces (needs root)
 	@scripts/packages $(CLOUD_PACKAGES) $(FAILOVER_PACKAGES) faketime
@@ -413,6 +413,9 @@ bench-deletes: build ## Measure listings behind tombstones and deletes of versio
 bench-failover: build ## Measure the outage after one of three machines loses power, and false failovers under load (needs root)
 	@scripts/packages $(FAILOVER_PACKAGES)
 	@$(ENV) scripts/isolated "$$(scripts/clients)/bin/python" bench/cluster/failover.py "$$CARGO_TARGET_DIR/release/kodiak" $(ARGS)
+	@scripts/packages $(CLOUD_PACKAGES)
+	@$(ENV) image=$$(scripts/guest-image) && scripts/isolated "$$(scripts/clients)/bin/python" \
+		bench/cluster/guest_failover.py "$$CARGO_TARGET_DIR/release/kodiak" "$$image"
 
 bench-cluster: build ## Three nodes on this machine beside one
 	@scripts/packages iproute2

@@ -1,0 +1,64 @@
+"""A real, highly available guest in a cloud that `kodiak setup` has created."""
+
+import json
+import os
+import re
+import socket
+from pathlib import Path
+
+from failover.machine import Lan, Machine
+from framework import kodiak, run, wait_until
+from site_machines import ADDRESS, RANGE, Client, lines, new_machine, setup, wait_until_protected
+
+#: Seconds for an emulated guest to boot, or to be recovered, on a busy machine.
+BOOT_TIMEOUT = 400
+
+
+class GuestCloud:
+    """The first machine has the guest, its volume, the routers, the database's primary and the address."""
+
+    def __init__(self, lan: Lan, folder: Path) -> None:
+        self.machines: list[Machine] = [new_machine(lan) for _ in range(3)]
+        first, *others = self.machines
+        printed = setup(first, "--hypervisor", "qemu", "--address", ADDRESS, "--lan", RANGE)
+        self.client = Client(first, folder)
+        self._key = folder / "key"
+        self._laptop = {"HOME": str(folder), "XDG_CONFIG_HOME": str(folder / "config")}
+        kodiak("login", *re.findall(r"kodiak login (\S+)", printed), **self._laptop)
+
+        self.address = self._launch()
+        wait_until("the guest answers", self.answers, BOOT_TIMEOUT, interval=1)
+        for machine, line in zip(others, lines(printed), strict=True):
+            setup(machine, line)
+        wait_until_protected(first)
+
+    def _launch(self) -> str:
+        catalog = self.client.log_in(ADDRESS)
+        flavor = {"name": "test", "ram": 128, "vcpus": 1, "disk": 1}
+        self.client.call("POST", f"{catalog['compute']}/flavors", json={"flavor": flavor})
+        about = {"name": "guest", "disk_format": "qcow2", "container_format": "bare"}
+        image = self.client.call("POST", f"{catalog['image']}/v2/images", json=about).json()["id"]
+        self.client.call(
+            "PUT",
+            f"{catalog['image']}/v2/images/{image}/file",
+            data=Path(os.environ["KODIAK_GUEST_IMAGE"]).read_bytes(),
+            headers={"Content-Type": "application/octet-stream"},
+        )
+
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self._key)
+        options = ["--ha", "--flavor", "test", "--key", f"{self._key}.pub", "--json"]
+        [server] = json.loads(kodiak("launch", *options, "guest", "web", **self._laptop).stdout)
+        return str(server["address"])
+
+    def answers(self) -> bool:
+        """Whether the guest's ssh server responds on its floating IP."""
+        try:
+            with socket.create_connection((self.address, 22), timeout=1) as connection:
+                connection.settimeout(5)
+                return connection.recv(4) == b"SSH-"
+        except OSError:
+            return False
+
+    def ssh(self, command: str) -> str:
+        options = ["-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", "-oBatchMode=yes", "-F/dev/null"]
+        return run("ssh", *options, "-i", self._key, f"root@{self.address}", command).stdout
