@@ -45,7 +45,9 @@ pub fn create_member(
             Step::PrepareConversion(plan.clone()).run::<()>(account)?;
             let output = attempt(&mut cluster_command("convert", plan, account), &[])?;
             // It advises the migration that is the next step.
-            checked_except(&output, Some("kodiak database migrate")).context("cannot convert the node")?;
+            checked_except(&output, Some("kodiak database migrate")).with_context(|| {
+                format!("cannot convert the node. It is stopped, and from now on listens on {}", plan.ip)
+            })?;
         }
         (_, Some(line)) => {
             say!("Joining the cloud...");

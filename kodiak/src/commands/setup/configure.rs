@@ -76,7 +76,13 @@ pub fn prepare_conversion(folder: &Path, plan: &Plan) -> Result<()> {
         let ip = if old.ip().is_loopback() { plan.ip.into() } else { old.ip() };
         editor.set(&format!("{section}.listen"), SocketAddr::new(ip, port).to_string());
     }
-    editor.save()
+    editor.save()?;
+
+    // If the conversion is refused, the standalone node must not serve the LAN without encryption.
+    if plan.cloud.has_https {
+        kodiak_node::https::enable(folder)?;
+    }
+    Ok(())
 }
 
 /// Completes the configuration of a member that has all its services.
