@@ -31,7 +31,7 @@ mod view;
 pub use admin::{create, stop};
 pub use error::{Error, Result};
 pub use folder::{Folder, Procedure};
-pub use programs::{check_programs, check_user};
+pub use programs::check_programs;
 pub use roster::{Node, Ports, Roster, Standing};
 pub use status::{Role, Status};
 pub use supervisor::Supervisor;

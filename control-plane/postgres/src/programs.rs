@@ -25,7 +25,7 @@ pub fn check_programs() -> Result<()> {
 }
 
 /// PostgreSQL refuses to run as root.
-pub fn check_user() -> Result<()> {
+pub(crate) fn check_user() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Ok(());
     }

@@ -55,6 +55,7 @@ mod tests {
         };
         edit(&mut holding);
         Node {
+            is_vacant: false,
             name: name.into(),
             devices: 1,
             status: Ok(Status { holdings: vec![holding], ..Status::default() }),
@@ -75,6 +76,11 @@ mod tests {
         assert!(!is_empty_with(node("n2", |it| it.for_others = 1)));
         assert!(!is_empty_with(node("n2", |it| it.lacking.push(0))));
         assert!(!is_empty_with(node("n2", |it| it.tree = Tree::Accounts)));
-        assert!(!is_empty_with(Node { name: "n2".into(), devices: 1, status: Err("down".into()) }));
+        assert!(!is_empty_with(Node {
+            name: "n2".into(),
+            devices: 1,
+            is_vacant: false,
+            status: Err("down".into())
+        }));
     }
 }

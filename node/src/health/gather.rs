@@ -42,7 +42,12 @@ fn standalone(folder: &Path, settings: &Settings) -> Result<(Placement, Vec<Node
         status.is_ok() || crate::config::running::endpoints(folder).is_none(),
         "the running node does not respond to this release's commands. Restart it"
     );
-    let node = Node { name: settings.cluster.node.clone(), devices: settings.storage.devices.len(), status };
+    let node = Node {
+        name: settings.cluster.node.clone(),
+        devices: settings.storage.devices.len(),
+        is_vacant: false,
+        status,
+    };
     let placement = placement::placement(settings)?;
     let mut nodes = vec![node];
     if let Some(scope) = Inventory::of(&placement, &nodes).survey_scope() {
@@ -66,7 +71,12 @@ pub fn members(operator: &Operator, settings: &Settings) -> Result<(Placement, V
                 ..local::Status::default()
             })
         });
-        Node { name: member.name.clone(), devices: member.devices.len(), status }
+        Node {
+            name: member.name.clone(),
+            devices: member.devices.len(),
+            is_vacant: member.is_vacant(),
+            status,
+        }
     });
     let mut nodes: Vec<Node> = nodes.collect();
     let placement = operator.map().placement(placement::key(settings)?)?;

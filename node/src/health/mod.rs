@@ -46,6 +46,8 @@ pub const MAX_USED_PERCENT: u64 = 90;
 pub struct Node {
     pub name: String,
     devices: usize,
+    /// It was given up, and its name waits for a successor.
+    is_vacant: bool,
     status: Result<local::Status, String>,
 }
 

@@ -321,10 +321,14 @@ impl Summary {
         }
     }
 
-    fn add_node(&mut self, Node { name: node, devices, status, .. }: &Node, max_used: u64) {
+    fn add_node(&mut self, Node { name: node, devices, is_vacant, status }: &Node, max_used: u64) {
         self.devices.total += status.as_ref().map_or(*devices, |status| status.devices.len().max(*devices));
         let status = match status {
             Ok(status) => status,
+            Err(_) if *is_vacant => {
+                let cure = format!("`sudo kodiak setup --replace {node}` prints its line");
+                return self.add(Code::NODE_DOWN, format!("Node {node} waits for its successor. {cure}."));
+            }
             Err(problem) => {
                 return self.add(Code::NODE_DOWN, format!("Node {node} is down ({problem}). Start it."));
             }

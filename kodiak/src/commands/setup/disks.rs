@@ -77,11 +77,15 @@ fn inspect(path: &Path, account: &Account) -> Result<Disk> {
     if file.is_dir() {
         require_unused(&path)?;
         ensure!(!account.folder.starts_with(&path), "it contains the data directory");
+        let parent = path.parent().unwrap_or(&path);
+        let is_reachable = capture(account.switch(&[]).args(["test", "-x"]).arg(parent)).is_ok();
+        ensure!(is_reachable, "the user {} cannot enter {}", account.name, parent.display());
         return Ok(Disk::Directory(path));
     }
     ensure!(file.file_type().is_block_device(), "it is neither a block device nor a directory");
 
     if let Some(uuid) = formatted_earlier(&path) {
+        require_unused(&Path::new(MOUNTS).join(&uuid))?;
         return Ok(Disk::Formatted { device: path, uuid });
     }
     let size = require_blank(&path)?;
@@ -92,7 +96,12 @@ fn inspect(path: &Path, account: &Account) -> Result<Disk> {
 fn require_unused(folder: &Path) -> Result<()> {
     for entry in folder.read_dir()? {
         let name = entry?.file_name();
-        ensure!(name == "lost+found" || name == IDENTITY, "it is not empty: it has {}", name.display());
+        ensure!(
+            name == "lost+found" || name == IDENTITY,
+            "it is not empty: it has {}. If you are sure that nothing in it is needed, empty {}",
+            name.display(),
+            folder.display()
+        );
     }
     Ok(())
 }

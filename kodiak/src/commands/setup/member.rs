@@ -69,7 +69,14 @@ pub fn run(
         account.shown("database migrate --to managed")
     );
 
-    apply::start(account)?;
+    apply::start(account).map_err(|error| match line {
+        Some(_) => error.context(format!(
+            "this machine still has the data of {name}. If the cloud has given that node up, empty {} and the node's \
+             disks, and run the line again",
+            account.folder.display()
+        )),
+        None => error,
+    })?;
     if line.is_none()
         && let Some(dead) = choose_dead_machine(options, account)?
     {

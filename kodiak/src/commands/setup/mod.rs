@@ -40,6 +40,8 @@ pub fn run(options: Setup) -> Result<()> {
 
     let line = options.line()?;
     ensure!(rustix::process::geteuid().is_root(), "this command needs root: run it with sudo");
+    // The service's user must be able to pass through the directories that root creates.
+    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     ensure!(
         !host_folder::is_host(&folder),
         "{} belongs to a hypervisor host, which cannot become a member. Choose another directory with --data",

@@ -62,7 +62,10 @@ pub(crate) fn check_departure(operator: &Operator, name: &str) -> Result<()> {
 
 fn require_managed(settings: &Settings) -> Result<Managed> {
     // Files that root creates in the data directory would be unreadable for the node.
-    kodiak_postgres::check_user()?;
+    ensure!(
+        !rustix::process::geteuid().is_root(),
+        "the managed database does not run as root. Run this command as Kodiak's user, as with `sudo -u kodiak`"
+    );
     Managed::of(settings)
         .context("this node does not use the managed database: database.url is not \"managed\"")
 }
