@@ -445,7 +445,7 @@ pub async fn restore(
         data::write_secret(&folder.join(OPENRC), openrc.as_bytes())?;
     }
     replace(&settings.database.file, database, &restored.database.file).await?;
-    if !is_current {
+    if !is_current && settings.cluster.folder.is_none() {
         complain(format_args!(
             "Warning: the changes since {chosen} are not in this backup. If you have a newer database, put that in \
              place and run `kodiak database adopt`."

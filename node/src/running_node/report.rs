@@ -79,6 +79,7 @@ impl RunningNode {
     fn routers(&self) -> Option<RouterState> {
         let cluster = &self.health.settings().cluster;
         let host = self.host.lock().clone().filter(kodiak_host::Host::needs_builtin_ovn);
+        let lan = host.as_ref().and_then(|host| host.lan().ok().flatten());
         let running = host.filter(|host| *host.started().borrow());
         // Without failover, OVN starts with the first server, and nothing depends on it before.
         if cluster.folder.is_none() || !cluster.ovn_failover && running.is_none() {
@@ -92,6 +93,7 @@ impl RunningNode {
         };
         Some(RouterState {
             has_failover: cluster.ovn_failover,
+            lan: lan.map(|lan| format!("{}-{}", lan.first, lan.last)),
             is_active: running.is_some_and(|host| host.holds_ovn_lease()),
             obstacle: obstacle.map(str::to_owned),
         })

@@ -157,10 +157,10 @@ fn configure(plan: &Plan, account: &Account, options: &Setup) -> Result<()> {
     Ok(())
 }
 
-/// Before the third machine starts, so that it receives new replicas and little data has to move.
+/// Before the new machine starts, so that it receives new replicas. Otherwise only copies would move to it.
 fn raise_replicas(account: &Account) -> Result<()> {
     let overview: Overview = Step::Survey.run(account)?;
-    if overview.machines < MACHINES || overview.weak_policies.is_empty() {
+    if overview.machines < 2 || overview.weak_policies.is_empty() {
         return Ok(());
     }
 

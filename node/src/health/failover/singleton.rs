@@ -31,10 +31,14 @@ struct Subject {
 
 pub(super) fn routers(reports: &Reports<'_>) -> Option<Part<Roles>> {
     let states = || reports.iter().filter_map(|(node, report)| Some((*node, report.routers.as_ref()?)));
-    let candidates = states().map(|(node, state)| Candidate {
-        node,
-        is_active: state.is_active,
-        obstacle: state.obstacle.as_deref(),
+    let range = states().find_map(|(_, state)| state.lan.as_deref());
+    let no_lan =
+        format!("it lacks the LAN. Run `kodiak lan enable INTERFACE {}` there", range.unwrap_or_default());
+    let candidates = states().map(|(node, state)| {
+        // Routers without the LAN serve no floating IP.
+        let lacks_lan = range.is_some() && state.lan.is_none();
+        let obstacle = if lacks_lan { Some(no_lan.as_str()) } else { state.obstacle.as_deref() };
+        Candidate { node, is_active: state.is_active && !lacks_lan, obstacle }
     });
     let cure = if states().any(|(_, state)| state.has_failover) {
         "Add a machine with `kodiak setup`, or start one that is down"

@@ -112,3 +112,22 @@ fn the_address_and_the_routers_need_an_able_standby() {
         0,
     );
 }
+
+#[test]
+fn routers_need_the_lan_that_another_node_has() {
+    let routers = |is_active, has_lan: bool| {
+        let lan = has_lan.then(|| "10.0.0.200-10.0.0.209".to_owned());
+        Report {
+            routers: Some(RouterState { has_failover: true, is_active, lan, obstacle: None }),
+            ..Report::default()
+        }
+    };
+    assert_verdict(&[routers(true, true), routers(false, true)], &[], &[], 1);
+    assert_verdict(&[routers(true, true), routers(false, false)], &["standby-unready"], &["n1"], 0);
+    assert_verdict(
+        &[routers(true, false), routers(false, true)],
+        &["standby-unready", "routers-down"],
+        &[],
+        0,
+    );
+}
