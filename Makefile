@@ -31,7 +31,7 @@ SMOKE += notifications archives saved_files quotas s3_details https_services
 SMOKE += object_lock bucket_logging lifecycle write_path
 SMOKE += bucket_policy cors website image_schemas
 SMOKE += iam sts identity_policies import_users rewind
-FAILOVER_SMOKE := lose-both:primary:long,isolate:synchronous:short,power-cut:primary:short
+FAILOVER_SMOKE := lose-both:primary:long,isolate:synchronous:short,power-cut:primary:short,refuse-inbound:primary:long
 EMULATED := boto3 minio swiftclient cross_api encryption versioning erasure
 COMPATIBILITY := POSTGRES_OPTIONS="-c fsync=off" scripts/postgres scripts/pytest tests/upgrade tests/interface/test_interface.py
 # These suites compute for so long that an optimised build pays. KODIAK_PROFILE=dev saves that build.
@@ -139,7 +139,7 @@ dashboard-smoke: dev ## Log in to the dashboard and open each section in Chromiu
 ##@ What .ci/run adds
 
 ci: ## Run the checks that CI adds to the gate
-	@scripts/suites lint compatibility operator-smoke mistakes-smoke
+	@scripts/suites lint compatibility operator-smoke mistakes-smoke failover-smoke
 
 lint: dev ## Run rustfmt, clippy, ruff, mypy, eslint and tsc
 	@$(ENV) cargo fmt --all --check

@@ -27,6 +27,8 @@ SHORT_SECONDS = (1, 25)
 LONG_SECONDS = (0, 10)
 #: A fault of one daemon shows only when the leader key has expired.
 DAEMON_SECONDS = (25, 30)
+#: After a minute without heartbeats, every node counts as down.
+OUTAGE_SECONDS = (70, 80)
 
 
 class Extent(Enum):
@@ -78,6 +80,15 @@ def pause(program: str, cloud: Cloud, machine: Machine) -> Iterator[None]:
         machine.signal(signal.SIGSTOP, pids)
     yield
     machine.signal(signal.SIGCONT, pids)
+
+
+@contextmanager
+def pause_database(cloud: Cloud, _: Machine) -> Iterator[None]:
+    """Kodiak keeps running everywhere, but cannot record its heartbeats."""
+    with contextlib.ExitStack() as pauses:
+        for machine in cloud.machines:
+            pauses.enter_context(pause("postgres", cloud, machine))
+        yield
 
 
 @contextmanager
@@ -203,6 +214,7 @@ FAULTS = [
     *(Fault(f"kill-{it}", Extent.PART, partial(kill, it)) for it in DAEMONS),
     Fault("pause-machine", Extent.MACHINE, pause_machine),
     *(Fault(f"pause-{it}", Extent.PART, partial(pause, it), DAEMON_SECONDS) for it in ("kodiak", *DAEMONS)),
+    Fault("pause-database", Extent.CLOUD, pause_database, OUTAGE_SECONDS),
     Fault("unplug", Extent.MACHINE, unplug),
     Fault("isolate", Extent.MACHINE, isolate),
     Fault("refuse-inbound", Extent.PART, refuse_inbound),

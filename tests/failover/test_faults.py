@@ -16,7 +16,7 @@ from .trial import Trial
 SEED = int(os.environ.get("KODIAK_SEED", 1))
 #: A number of seeded faults, or a list of steps for `faults.parse`.
 FAULTS = os.environ.get("KODIAK_FAULTS")
-DEFAULT_COUNTS = {"managed": 200, "external": 17}
+DEFAULT_COUNTS = {"managed": 200, "external": 18}
 SHOWN_VIOLATIONS = 20
 
 
