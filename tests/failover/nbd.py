@@ -37,6 +37,9 @@ class Disk:
     def flush(self) -> None:
         self._request(FLUSH, 0, 0)
 
+    def set_timeout(self, seconds: float) -> None:
+        self._socket.settimeout(seconds)
+
     def close(self) -> None:
         self._socket.close()
 

@@ -24,6 +24,8 @@ TENURE_SECONDS = (10, 30)
 RETRY_SECONDS = 3
 #: An attach or a detach waits up to 45 seconds for the volume's node.
 ATTACH_TIMEOUT = (2, 60)
+#: Seconds after which a rival gives up its first read, and tries another machine.
+READ_TIMEOUT = 30
 
 
 class Volume:
@@ -61,6 +63,9 @@ class Volume:
 
     def _take(self, machine: Machine) -> tuple[str, nbd.Disk] | None:
         """Attaches and reads the volume. The first attempt must be refused while another client has it."""
+        if not self._responds(machine):
+            return None
+
         attachment = self._attach(machine)
         if not attachment:
             with contextlib.suppress(OSError):
@@ -72,13 +77,20 @@ class Volume:
         with self._history.record(Kind.VOLUME, Action.READ, self.name, machine.name) as read:
             read.attachment = attachment["id"]
             connection = attachment["connection_info"]
-            disk = nbd.Disk(machine, Path(connection["socket"]), connection["export"], TIMEOUT)
+            disk = nbd.Disk(machine, Path(connection["socket"]), connection["export"], READ_TIMEOUT)
             with contextlib.ExitStack() as on_error:
                 on_error.callback(disk.close)
                 read.records = self._intact_records(disk)
                 on_error.pop_all()
             read.outcome = Outcome.OK
         return (attachment["id"], disk) if read.is_ok else None
+
+    def _responds(self, machine: Machine) -> bool:
+        """A paused machine would otherwise hold the only rival for minutes."""
+        try:
+            return self._apis.volume(machine.address, "GET", f"/volumes/{self._id}").ok
+        except OSError:
+            return False
 
     def _attach(self, machine: Machine) -> Any:
         with self._history.record(Kind.VOLUME, Action.ATTACH, self.name, machine.name) as attach:
@@ -102,6 +114,8 @@ class Volume:
                 detach.outcome = Outcome.OK
 
     def _write(self, workers: Workers, machine: Machine, attachment: str, disk: nbd.Disk) -> None:
+        # A writer outlasts a pause of its machine.
+        disk.set_timeout(TIMEOUT)
         with contextlib.closing(disk):
             while True:
                 number = next(self._records)
