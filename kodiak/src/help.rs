@@ -7,7 +7,7 @@ use clap::builder::StyledStr;
 
 /// The headings and their commands, with the common ones first.
 const GROUPS: [(&str, &[&str]); 9] = [
-    ("Run a node", &["setup", "up", "down", "run", "config", "enable"]),
+    ("Run a node", &["up", "setup", "down", "run", "config", "enable"]),
     ("Work from another computer", &["login", "logout", "profiles", "env", "admin"]),
     ("Find a problem", &["status", "check", "health", "doctor", "logs", "audit"]),
     ("See what the store is doing", &["usage", "top", "trace"]),

@@ -152,7 +152,7 @@ enum Command {
     Queue(commands::queue::QueueCommand),
     /// Show the effective settings and their sources, validate them, or reload them.
     Config(commands::config::Config),
-    /// Move the control plane's state from SQLite to PostgreSQL.
+    /// Move, recover, restore or upgrade the control plane's database.
     #[command(subcommand)]
     Database(commands::database::DatabaseCommand),
     /// Print a shell completion script.

@@ -20,10 +20,15 @@ DEFAULT_COUNTS = {"managed": 200, "external": 18}
 SHOWN_VIOLATIONS = 20
 
 
+def is_within_patronis_reach(fault):
+    """Patroni alone neither repairs a folder nor gives up a primary that only its standbys cannot reach."""
+    return not fault.damages_folders and fault.name != "refuse-inbound"
+
+
 def steps_for(kind):
     if FAULTS and not FAULTS.isdigit():
         return faults.parse(FAULTS, SEED)
-    usable = [fault for fault in faults.FAULTS if kind == "managed" or not fault.damages_folders]
+    usable = [fault for fault in faults.FAULTS if kind == "managed" or is_within_patronis_reach(fault)]
     return faults.plan(usable, int(FAULTS or DEFAULT_COUNTS[kind]), SEED)
 
 

@@ -472,6 +472,21 @@ impl Settings {
         self.tls.as_ref()?.ca_file.as_deref()
     }
 
+    fn check_peers(&self) -> Result<()> {
+        for (name, address) in &self.cluster.peers {
+            ensure!(self.cluster.folder.is_some(), "remove cluster.peers: this node is not in a cluster");
+            let is_valid = |(host, port): (&str, &str)| {
+                crate::config::public_name::parse(host).is_ok()
+                    && port.parse::<std::num::NonZeroU16>().is_ok()
+            };
+            ensure!(
+                address.rsplit_once(':').is_some_and(is_valid),
+                "cluster.peers.{name} must be HOST:PORT, not {address:?}"
+            );
+        }
+        Ok(())
+    }
+
     /// Checks the rules that involve several keys.
     pub fn check(&self) -> Result<()> {
         self.audit.check()?;
@@ -493,17 +508,7 @@ impl Settings {
         }
         self.tls.as_ref().map(TlsSettings::check).transpose()?;
         self.forwarding.proxies()?;
-        for (name, address) in &self.cluster.peers {
-            ensure!(self.cluster.folder.is_some(), "remove cluster.peers: this node is not in a cluster");
-            let is_valid = |(host, port): (&str, &str)| {
-                crate::config::public_name::parse(host).is_ok()
-                    && port.parse::<std::num::NonZeroU16>().is_ok()
-            };
-            ensure!(
-                address.rsplit_once(':').is_some_and(is_valid),
-                "cluster.peers.{name} must be HOST:PORT, not {address:?}"
-            );
-        }
+        self.check_peers()?;
         let protections = self.cluster.protection.len();
         ensure!(
             protections <= rings,
