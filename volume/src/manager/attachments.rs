@@ -221,7 +221,7 @@ impl Volumes {
         let volume: Volume = get(&mut db, "volume", &attachment.volume_id).await?;
         db.commit().await?;
         let pool = volume.host.ok_or_else(|| Error::internal("an attached volume has no backend"))?;
-        let topic = self.detach_topic(&pool).await?;
+        let first = self.detach_topic(&pool).await?;
         let task = Fence {
             volume: volume.id.clone(),
             pool,
@@ -229,7 +229,13 @@ impl Volumes {
             interrupts_others,
             last: false,
         };
-        self.queue.call(&topic, &task, PATIENCE).await?;
+        // Compute can notice a lost node some seconds before this service does. A fence may run twice.
+        tokio::select! {
+            result = self.queue.call(&first, &task, PATIENCE) => result?,
+            peer = self.detach_topic_after_failure(&task.pool), if first == crate::model::topic(&task.pool) => {
+                self.queue.call(&peer, &task, PATIENCE).await?
+            }
+        };
         attachments(&mut *self.db.read().await?, &volume.id).await
     }
 

@@ -4,6 +4,8 @@
 //! therefore moves only as in [`super::resume`].
 //! Every job is enqueued in a write transaction that reads the volume's host, so it cannot miss a move.
 
+use std::time::Duration;
+
 use kodiak_service::db::{Connection, Record, Select, Write, execute};
 use kodiak_service::queue::Queue;
 use kodiak_service::{Error, Result, values};
@@ -14,6 +16,8 @@ use crate::model::{
     AttachStatus, Attachment, Service, Snapshot, Volume, VolumeStatus, topic, wants_private_socket,
 };
 use crate::store::among;
+
+const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What must stay on one back end: a volume or a whole group, with the snapshots.
 pub(super) struct Unit {
@@ -245,9 +249,21 @@ impl Volumes {
     /// The topic that detaches a volume: that of its back end or, if that is down, of one that shares its storage.
     pub(super) async fn detach_topic(&self, pool: &str) -> Result<String> {
         let peers = Peers::of(&mut *self.db.read().await?, Some(pool)).await?;
-        let peers = peers.filter(|peers| !peers.current.is_up());
+        let peers = peers.filter(|peers| !peers.current.is_up() || self.is_lost(&peers.current));
         let other = peers.as_ref().and_then(|peers| peers.others.iter().find(|other| other.is_up()));
         Ok(topic(other.map_or(pool, |other| &other.host)))
+    }
+
+    /// Waits until the back end of `pool` has failed, and returns the topic that then detaches its volumes.
+    pub(super) async fn detach_topic_after_failure(&self, pool: &str) -> String {
+        loop {
+            tokio::time::sleep(FAILURE_CHECK_INTERVAL).await;
+            if let Ok(other) = self.detach_topic(pool).await
+                && other != topic(pool)
+            {
+                return other;
+            }
+        }
     }
 }
 

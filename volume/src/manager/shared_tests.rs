@@ -425,6 +425,29 @@ async fn the_volumes_of_a_lost_node_move_at_once_unless_it_still_sends_heartbeat
 }
 
 #[tokio::test]
+async fn a_fence_does_not_wait_for_a_node_that_is_found_lost_meanwhile() {
+    on_each_cluster(async |cluster| {
+        let (mut a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
+        let volume = cluster.available(&a.create().await.id).await;
+        let attachment = a.attach_server(&volume, "one").await;
+        a.tasks.shutdown().await;
+
+        let lose_node = async {
+            let sql = "SELECT id FROM jobs WHERE task = 'volume.fence'";
+            let jobs =
+                async || rows(&mut cluster.db.read().await.unwrap(), sql, values![]).await.unwrap().len();
+            until(jobs, |count| *count > 0).await;
+            cluster.expire_heartbeats("a").await;
+        };
+        let (remaining, ()) = tokio::join!(b.volumes.fence(&attachment, true), lose_node);
+
+        assert!(remaining.unwrap().is_empty());
+        b.end().await;
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn an_attached_volume_follows_its_only_server_away_from_a_silent_node() {
     on_each_cluster(async |cluster| {
         let (mut a, b) = (cluster.node("a", Role::All).await, cluster.node("b", Role::All).await);
