@@ -140,15 +140,19 @@ impl Backups {
     }
 
     /// Keeps a copy of a file, unless the last one is the same, and the newest ones up to a number. Returns the new copy's time.
+    ///
+    /// The time is chosen before `snapshot` runs. If two nodes overlap, the copy that is listed last therefore has every
+    /// change from before the start of either.
     async fn add(
         &self,
-        mut file: File,
+        snapshot: impl Future<Output = Result<File>>,
         about: (&str, Option<String>),
         keep: usize,
     ) -> Result<Option<String>> {
         let (space, openrc) = about;
-        let digest = digest(&mut file).await?;
         let (mut known, mut time) = (self.list().await?, Timestamp::now());
+        let mut file = snapshot.await?;
+        let digest = digest(&mut file).await?;
         if let Some(last) = known.last()
             && let Some(head) = self.head(last).await?
         {

@@ -88,14 +88,17 @@ impl State {
         let now = Timestamp::now();
         let recent = newest.filter(|time| max_age.is_some_and(|age| *time <= now && now < time.after(age)));
         if recent.is_none() {
-            let file = self.snapshot(turn).await?;
-            // A copy of a replaced database must not push the real ones out.
-            self.chunks.check_database().await?;
+            let snapshot = async {
+                let file = self.snapshot(turn).await?;
+                // A copy of a replaced database must not push the real ones out.
+                self.chunks.check_database().await?;
+                Ok(file)
+            };
             let openrc = match &self.openrc {
                 Some(path) => read_to_string(path).await.ok(),
                 None => None,
             };
-            backups.add(file, (self.chunks.space(), openrc), self.settings.database.copies).await?;
+            backups.add(snapshot, (self.chunks.space(), openrc), self.settings.database.copies).await?;
         }
 
         let label = Vec::from_iter(store.map(|name| ("store", name.to_owned())));

@@ -147,7 +147,7 @@ impl State {
         // A copy of a replaced database must not pass for one of this database, and push the real ones out.
         self.chunks.check_database().await?;
         let keep = self.settings.database.copies.saturating_add(usize::from(replaces.is_some()));
-        let time = backups.add(file, (self.chunks.space(), openrc), keep).await?;
+        let time = backups.add(async { Ok(file) }, (self.chunks.space(), openrc), keep).await?;
         if let Some(changes) = changes {
             changes.end_backup().await;
             *stored = backups.position.take();

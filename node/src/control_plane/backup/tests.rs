@@ -37,7 +37,7 @@ impl Rig {
 
     async fn add(&self, first: u8, space: &str) -> Result<()> {
         std::fs::write(&self.file, state(first)).unwrap();
-        self.backups.add(File::open(&self.file).await.unwrap(), (space, None), 2).await.map(drop)
+        self.backups.add(async { Ok(File::open(&self.file).await?) }, (space, None), 2).await.map(drop)
     }
 
     /// What comes back of the newest one.
@@ -64,6 +64,23 @@ async fn the_newest_copies_are_kept_whole_and_nothing_else() {
         rig.add(5, "a").await.unwrap();
         assert!(rig.newest().await.unwrap() == state(5) && rig.objects.names().len() == 8);
     }
+}
+
+#[tokio::test]
+async fn an_older_snapshot_that_is_stored_later_is_not_the_newest_copy() {
+    let mut rig = Rig::new("");
+    rig.backups.is_shared = true;
+    let slow_snapshot = async {
+        let path = rig.file.with_extension("slow");
+        std::fs::write(&path, state(1)).unwrap();
+        rig.add(2, "a").await.unwrap();
+        Ok(File::open(path).await?)
+    };
+
+    rig.backups.add(slow_snapshot, ("a", None), 2).await.unwrap();
+
+    assert_eq!(rig.backups.list().await.unwrap().len(), 2);
+    assert!(rig.newest().await.unwrap() == state(2));
 }
 
 #[tokio::test]
