@@ -26,7 +26,10 @@ impl State {
             cause.downcast_ref::<DbError>().is_some_and(is_transient)
                 || matches!(cause.downcast_ref(), Some(kodiak_service::Error::Unavailable(_)))
         };
-        let reason = format!("{error:#}");
+        // sqlx's errors include their source in their own message.
+        let mut causes: Vec<String> = error.chain().map(ToString::to_string).collect();
+        causes.dedup_by(|cause, previous| previous.ends_with(cause.as_str()));
+        let reason = causes.join(": ");
         if error.chain().any(can_pass) { State::Unavailable(reason) } else { State::Failed(reason) }
     }
 
@@ -43,5 +46,18 @@ impl State {
             State::Unavailable(reason) => Some(format!("unavailable: {reason}")),
             State::Failed(reason) => Some(format!("failed: {reason}")),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_is_named_once() {
+        let cause = std::io::Error::new(std::io::ErrorKind::NotConnected, "no route");
+        let error = anyhow::Error::new(DbError::Io(cause)).context("cannot query the database");
+        let reason = "cannot query the database: error communicating with database: no route";
+        assert_eq!(State::after(&error), State::Unavailable(reason.into()));
     }
 }
