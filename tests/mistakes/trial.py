@@ -20,6 +20,7 @@ DAYS = (36, 46)
 SHORT_TIMEOUT = 8
 #: Seconds for whatever must happen, even on a busy machine.
 LONG_TIMEOUT = 45
+NO_STANDBY = "database-unprotected"
 VERBS = "restore|copy|put|replace|delete|remove|move|correct|fix|set|mount|undo|run"
 #: A message names the cure if it has a command, a page of the manual or an instruction.
 CURE = re.compile(rf"`kodiak |docs/|(?:^|[.:;,] |\b(?:or|and) )(?:{VERBS})\b", re.IGNORECASE | re.MULTILINE)
@@ -158,7 +159,11 @@ class Trial:
         if done.returncode == 1:
             return Status(False, [done.stderr.strip()])
         findings = [it for it in json.loads(done.stdout)["findings"] if it["severity"] != "notice"]
-        return Status(done.returncode == 0, [f"{it['message']} [docs/health.md#{it['code']}]" for it in findings])
+        # The cluster's PostgreSQL never has a standby. That finding must not pass for a report of the mistake.
+        has_only_that = [it["code"] for it in findings] == [NO_STANDBY]
+        findings = [it for it in findings if it["code"] != NO_STANDBY]
+        is_healthy = done.returncode == 0 or has_only_that
+        return Status(is_healthy, [f"{it['message']} [docs/health.md#{it['code']}]" for it in findings])
 
     def _write(self) -> None:
         """A write may be refused. One that is acknowledged must outlast the mistake."""

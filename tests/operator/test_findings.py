@@ -34,6 +34,15 @@ def becomes(node, health):
     return wait_until(health, lambda: summary(node), accept=lambda it: it["health"] == health, interval=0.5)
 
 
+def lacks_only_a_standby(node):
+    """The best state of a cluster on the tests' PostgreSQL server."""
+
+    def is_reached(status):
+        return [it["code"] for it in status["findings"] if it["severity"] != "notice"] == ["database-unprotected"]
+
+    return wait_until("only a standby is missing", lambda: summary(node), accept=is_reached, interval=0.5)
+
+
 def wait_for_metric(node, code, value):
     def read():
         return metric(node, "kodiak_health_findings", f'"{code}"')
@@ -96,7 +105,7 @@ def test_a_clusters_volumes_are_protected_while_a_node_can_tell(new_node, new_da
     cinder = first.cinder(first.admin_token())
     attach(cinder, create(cinder, "volume", size=1))
     first.cli("cluster", "watch")
-    becomes(second, "healthy")
+    assert lacks_only_a_standby(second)["may_fail"]["without_data_loss"] != NOTHING
 
     first.kill()
     peer.kill()
@@ -130,7 +139,7 @@ def test_volumes_count_as_unsafe_while_the_database_is_down(new_node, new_databa
     url = urlsplit(new_database())
     devices = [disk(name, 200) for name in "abc"]
     node = new_node().init("--part-power", 5, "--device", *devices, KODIAK_DATABASE=url.geturl()).up()
-    before = becomes(node, "healthy")["may_fail"]
+    before = lacks_only_a_standby(node)["may_fail"]
 
     server, name = url._replace(path="/postgres").geturl(), url.path[1:]
     psql(server, f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")
@@ -140,7 +149,7 @@ def test_volumes_count_as_unsafe_while_the_database_is_down(new_node, new_databa
     assert summary(node)["may_fail"]["without_data_loss"] == NOTHING
 
     psql(server, f"ALTER DATABASE {name} ALLOW_CONNECTIONS true")
-    assert becomes(node, "healthy")["may_fail"] == before
+    assert lacks_only_a_standby(node)["may_fail"] == before
 
 
 def take_inodes(folder):
