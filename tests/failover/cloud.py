@@ -1,6 +1,7 @@
 """Kodiak on three machines, with a database that it manages or with an external one."""
 
 import json
+import os
 import re
 import subprocess
 from abc import ABC, abstractmethod
@@ -169,6 +170,15 @@ class ManagedCloud(Cloud):
         return status["database"]["primary"], status["database"]["synchronous"]
 
 
+class Debian13Cloud(ManagedCloud):
+    """The same with Debian 13's PostgreSQL, Patroni and etcd."""
+
+    def install(self) -> None:
+        for machine in self.machines:
+            machine.usr = Path(os.environ["KODIAK_DEBIAN13"])
+        super().install()
+
+
 class ExternalCloud(Cloud):
     """The operator runs etcd and Patroni, and gives Kodiak their database's URL."""
 
@@ -210,7 +220,7 @@ class ExternalCloud(Cloud):
         return next(iter(self._with_role("primary")), None), self._with_role("synchronous")
 
 
-CLOUDS: dict[str, type[Cloud]] = {"managed": ManagedCloud, "external": ExternalCloud}
+CLOUDS: dict[str, type[Cloud]] = {"managed": ManagedCloud, "debian13": Debian13Cloud, "external": ExternalCloud}
 
 
 def spare_nodes(status: Any) -> int:

@@ -79,6 +79,8 @@ class Machine:
         self.address = f"{NETWORK}.{10 + number}"
         #: Takes effect at the next boot.
         self.binary = Path(os.environ["KODIAK"])
+        #: Replaces /usr from the next boot on, to run another release's programs.
+        self.usr: Path | None = None
         #: The services' output. It is not on the machine's disk, so no fault damages it.
         self.logs = folder / "logs" / self.name
         self.logs.mkdir(parents=True)
@@ -113,6 +115,8 @@ class Machine:
         self._init = int(run("pgrep", "--parent", self._unshare.pid).stdout)
 
         self._connect()
+        if self.usr:
+            self.run("mount", "--bind", "-o", "ro", self.usr, "/usr", user="root")
 
     def power_off(self) -> None:
         """Cuts the power: no peer is told, and unsynced writes are lost."""

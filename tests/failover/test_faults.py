@@ -16,7 +16,7 @@ from .trial import Trial
 SEED = int(os.environ.get("KODIAK_SEED", 1))
 #: A number of seeded faults, or a list of steps for `faults.parse`.
 FAULTS = os.environ.get("KODIAK_FAULTS")
-DEFAULT_COUNTS = {"managed": 200, "external": 18}
+DEFAULT_COUNTS = {"managed": 200, "debian13": 24, "external": 18}
 SHOWN_VIOLATIONS = 20
 
 
@@ -28,7 +28,7 @@ def is_within_patronis_reach(fault):
 def steps_for(kind):
     if FAULTS and not FAULTS.isdigit():
         return faults.parse(FAULTS, SEED)
-    usable = [fault for fault in faults.FAULTS if kind == "managed" or is_within_patronis_reach(fault)]
+    usable = [fault for fault in faults.FAULTS if kind != "external" or is_within_patronis_reach(fault)]
     return faults.plan(usable, int(FAULTS or DEFAULT_COUNTS[kind]), SEED)
 
 
@@ -44,6 +44,8 @@ def keep_evidence(cloud, history, root):
 
 @pytest.mark.parametrize("kind", CLOUDS)
 def test_the_cloud_keeps_its_guarantees(root, kind):
+    if kind == "debian13" and "KODIAK_DEBIAN13" not in os.environ:
+        pytest.skip("needs KODIAK_DEBIAN13=$(tests/failover/debian13)")
     steps = steps_for(kind)
     history = History()
     with Lan(root) as lan:

@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import subprocess
+from pathlib import Path
 
 import pytest
 from framework import log_in, wait_until
@@ -78,6 +79,15 @@ def stop(machine, *options):
     machine.hold_service("kodiak")
     # The command refuses while the node is starting.
     wait_until("Kodiak stops", lambda: machine.kodiak("down", *options), retry_on=AssertionError, interval=1)
+
+
+def kill_when_exists(machine, file, *arguments):
+    """Kills a command and its process group, as Ctrl-C or a closed terminal would, once it has created a file."""
+    command = machine.command(KODIAK, *arguments, "--data", DATA)
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, start_new_session=True) as process:
+        wait_until(f"{file} exists", machine.path(file).exists, TIMEOUT, interval=0.005)
+        os.killpg(process.pid, signal.SIGKILL)
+    assert process.returncode == -signal.SIGKILL
 
 
 def daemons(machine):
@@ -251,11 +261,27 @@ def test_a_lost_database_comes_back_from_the_backup_in_the_store(one_machine):
     machine.release_service("kodiak")
     one_machine.wait_for(machine, "the loss is reported", lambda status: "database-down" in codes(status))
     stop(machine)
+    for file in "postgres.new", "postgres", "pids/patroni":
+        kill_when_exists(machine, DATABASE / file, "database", "restore")
     print(machine.kodiak("database", "restore").stdout)
     machine.release_service("kodiak")
 
     projects.log_in(machine)
     projects.check(machine)
+
+
+def test_status_reports_a_backup_that_fails_until_it_works_again(one_machine):
+    [machine] = one_machine.machines
+    stop(machine, "--keep-guests")
+    machine.run("sed", "-i", "s/^copy_every = .*/copy_every = 5/", DATA / "kodiak.toml")
+    # The backup's temporary file has this name.
+    obstacle = DATA / "control.db.copy"
+    machine.run("mkdir", obstacle)
+    machine.release_service("kodiak")
+
+    one_machine.wait_for(machine, "it is reported", lambda status: "database-backup-failing" in codes(status))
+    machine.run("rmdir", obstacle)
+    one_machine.wait_for(machine, "it has ended", lambda status: "database-backup-failing" not in codes(status))
 
 
 def test_a_cloud_on_its_own_patroni_moves_over(lan):
@@ -308,11 +334,20 @@ def test_a_cloud_moves_from_debian_12_to_13_one_machine_at_a_time(three_machines
         assert "Upgrading" not in upgrade().stdout
         stop(machine)
         machine.power_off()
+        machine.usr = Path(os.environ["KODIAK_DEBIAN13"])
         machine.power_on()
-        machine.run("mount", "--bind", "-o", "ro", os.environ["KODIAK_DEBIAN13"], "/usr", user="root")
         machine.start_service("kodiak", KODIAK, "up", "--data", DATA)
         cloud.wait_for_members(machine, names)
         projects.check(machine)
+
+    # pg_upgrade creates the last of these while it runs a server on each folder in turn.
+    for file in "postgres.new/PG_VERSION", "postgres.new/pg_upgrade_output.d", "postgres.new/postmaster.opts":
+        primary = cloud.wait_until_protected()[Role.PRIMARY]
+        primary.run("rm", "-rf", DATABASE / "postgres.new")
+        kill_when_exists(primary, DATABASE / file, "database", "upgrade")
+        cloud.wait_for_members(primary, names)
+        projects.check(primary)
+        assert primary.path(DATABASE / "postgres/PG_VERSION").read_text() == "15\n"
 
     upgraded = upgrade()
     assert upgraded.returncode == 0, upgraded.stderr

@@ -22,6 +22,7 @@ from site_machines import (
     refusal,
     setup,
     status,
+    three_machines,
     wait_until_protected,
     write_kit,
 )
@@ -81,6 +82,24 @@ def test_three_machines_survive_the_first_and_replace_it(lan: Lan, tmp_path: Pat
     wait_until_protected(second)
     assert client.s3(successor.address).get_object(Bucket="notes", Key="first")["Body"].read() == b"kept"
     wait_until("all run guests", lambda: hypervisors(client, catalog), accept=lambda it: it == ["n1", "n2", "n3"])
+
+
+def test_a_cloud_uses_the_operators_own_database(lan: Lan, tmp_path: Path) -> None:
+    server = new_machine(lan)
+    programs, folder = max(Path("/usr/lib/postgresql").glob("*/bin")), "/srv/postgres"
+    server.run(programs / "initdb", "--no-sync", "--username", "owner", folder)
+    server.write(Path(folder, "pg_hba.conf"), "host all all all trust\n")
+    server.run(programs / "pg_ctl", "start", "-D", folder, "-l", "/srv/log", "-o", f"-h {server.address} -k /tmp")
+
+    machines = three_machines(lan, *CLOUD, "--database", f"postgres://owner@{server.address}/postgres")
+    create_network(Client(machines[0], tmp_path), "kept-outside")
+
+    names = server.run("psql", "-h", server.address, "-U", "owner", "-Atc", "SELECT name FROM networks", "postgres")
+    assert "kept-outside" in names.stdout
+    for machine in machines:
+        assert "patroni" not in machine.run("ps", "-eo", "args").stdout
+    report = status(machines[2])
+    assert not report["database"]["managed"] and report["may_fail"]["without_outage"]["nodes"] == 0
 
 
 def test_the_first_machines_kit_rebuilds_another_machine(lan: Lan) -> None:

@@ -6,6 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import requests
 from failover.machine import DATA, KODIAK, NETWORK, Lan
 from framework import wait_until
 from site_machines import (
@@ -46,6 +47,37 @@ def test_a_store_needs_no_database_and_takes_a_fourth_machine(lan: Lan, tmp_path
 
     assert lines(setup(fourth, line)) == []
     assert "used" in refusal(new_machine(lan), line)
+
+
+def test_the_tenth_machine_joins_as_the_second_did(lan: Lan, tmp_path: Path) -> None:
+    first = new_machine(lan)
+    printed = setup(first, *STORE, "--lines", 9)
+    client = Client(first, tmp_path)
+    client.s3(first.address).create_bucket(Bucket="notes")
+    client.s3(first.address).put_object(Bucket="notes", Key="first", Body=b"kept")
+
+    for line in lines(printed):
+        last = new_machine(lan)
+        setup(last, line)
+    wait_until_protected(last)
+    assert status(last)["nodes"] == {"up": 10, "total": 10}
+
+    first.power_off()
+    assert client.s3(last.address).get_object(Bucket="notes", Key="first")["Body"].read() == b"kept"
+
+
+def test_a_store_without_https_is_set_up_under_a_strict_umask(lan: Lan) -> None:
+    first, second = new_machine(lan), new_machine(lan)
+    strict = ["sh", "-c", 'umask 077; exec "$@"', "sh"]
+    created = attempt(first, "--yes", *STORE, "--no-https", wrapper=strict)
+    assert created.returncode == 0 and f"http://{first.address}:8080" in created.stdout
+    assert attempt(second, "--yes", lines(created.stdout)[0], wrapper=strict).returncode == 0
+
+    session = requests.Session()
+    session.trust_env = False
+    for machine in first, second:
+        assert session.get(f"http://{machine.address}:8080/info", timeout=10).ok
+        assert session.get(f"http://{machine.address}:8088/", timeout=10).ok
 
 
 def test_a_member_starts_again_after_a_reboot_and_refuses_other_answers(lan: Lan) -> None:
