@@ -9,7 +9,7 @@ use clap::builder::StyledStr;
 const GROUPS: [(&str, &[&str]); 9] = [
     ("Run a node", &["up", "setup", "down", "run", "config", "enable"]),
     ("Work from another computer", &["login", "logout", "profiles", "env", "admin"]),
-    ("Find a problem", &["status", "check", "health", "doctor", "logs", "audit"]),
+    ("Find a problem", &["status", "check", "health", "doctor", "logs", "audit", "alerts"]),
     ("See what the store is doing", &["usage", "top", "trace"]),
     ("Buckets and keys", &["bucket", "user", "key", "apply", "export", "import", "keyring"]),
     ("Virtual machines", &["launch", "ssh", "server", "volume", "host", "lan", "connect"]),

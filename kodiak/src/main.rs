@@ -83,6 +83,9 @@ enum Command {
     /// Write checkpoints of the services' state to another site, and restore one there.
     #[command(subcommand)]
     Checkpoint(commands::checkpoint::CheckpointCommand),
+    /// Test the alerts that send findings by mail or to a webhook.
+    #[command(subcommand)]
+    Alerts(commands::alerts::AlertsCommand),
     /// Resume expiry after the system clock has jumped.
     #[command(subcommand)]
     Clock(commands::clock::ClockCommand),
@@ -219,6 +222,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Check(check) => check.run(),
         Command::Recovery(recovery) => commands::recovery::run(recovery),
         Command::Checkpoint(checkpoint) => commands::checkpoint::run(checkpoint),
+        Command::Alerts(alerts) => commands::alerts::run(alerts),
         Command::Clock(clock) => commands::clock::run(clock),
         Command::Enable(enable) => commands::enable::run(enable),
         Command::Doctor(doctor) => commands::doctor::run(doctor),

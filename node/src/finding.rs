@@ -85,6 +85,7 @@ codes! {
     APPLY_FAILING = "apply-failing", Degraded;
     ACCESS_NOT_REVOKED = "access-not-revoked", Degraded;
     CLEANUP_HELD = "cleanup-held", Degraded;
+    ALERTS_FAILING = "alerts-failing", Degraded;
     COMMAND_FAILED = "command-failed", Degraded;
     NODE_PROBLEM = "node-problem", Degraded;
     STATE_UNKNOWN = "state-unknown", Degraded;

@@ -18,7 +18,7 @@
 //! 3. **Storage layout.** Rings, disks and device classes, and the files that describe them. Modules: `dispersion`,
 //!    `placement`, `disks`, `classes`, `mirror`, `layout`.
 //! 4. **Components.** Protocols and background tasks that each have one job. Modules: `clock`, `witness`, `root_key`,
-//!    `change_log`, `lifecycle`, `cleanup`, `audit`, `traffic`, `diagnosis`, `address`, `database`.
+//!    `change_log`, `lifecycle`, `cleanup`, `audit`, `traffic`, `diagnosis`, `address`, `database`, `alerts`.
 //! 5. **Planes.** The wiring of the object store, and above it that of the database and the services. Modules:
 //!    `object_plane`, `observe`, `recovery`, `control_plane`.
 //! 6. **Operations.** Work that needs both planes. Modules: `first_start`, `bootstrap`, `checkpoint`, `reload`,
@@ -39,6 +39,7 @@
 
 pub mod address;
 mod admin;
+pub mod alerts;
 pub mod audit;
 pub mod bootstrap;
 mod change_log;

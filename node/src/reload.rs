@@ -1,4 +1,4 @@
-//! Applies changed remotes, issuers, webhooks, rate limits and log levels to a running node.
+//! Applies changed remotes, issuers, webhooks, rate limits, alerts and log levels to a running node.
 
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
@@ -35,7 +35,8 @@ const ISSUERS: &str = "proxy.issuer";
 const WEBHOOKS: &str = "proxy.webhook";
 const RATE_LIMITS: &str = "proxy.rate_limit";
 const LOG: &str = "log";
-const SECTIONS: [&str; 5] = [REMOTES, ISSUERS, WEBHOOKS, RATE_LIMITS, LOG];
+const ALERTS: &str = "alerts";
+const SECTIONS: [&str; 6] = [REMOTES, ISSUERS, WEBHOOKS, RATE_LIMITS, LOG, ALERTS];
 const POLL: Duration = Duration::from_secs(1);
 
 /// How the sources differ from what the node uses.
@@ -78,11 +79,11 @@ struct Applied {
     /// The [`values`] at the start.
     values: Entries,
     /// See [`sections`].
-    sections: [Value; 5],
+    sections: [Value; 6],
 }
 
 /// Each of the [`SECTIONS`], with the contents of the files that it names.
-fn sections(Settings { proxy, log, .. }: &Settings) -> [Value; 5] {
+fn sections(Settings { proxy, log, alerts, .. }: &Settings) -> [Value; 6] {
     let read = |file: &Option<PathBuf>| file.as_ref().and_then(|file| std::fs::read_to_string(file).ok());
     let remotes: Vec<_> = proxy.remotes.values().map(|it| read(&it.ca_file)).collect();
     let issuers: Vec<_> = proxy.issuers.values().map(|it| [read(&it.ca_file), read(&it.jwks_file)]).collect();
@@ -93,6 +94,8 @@ fn sections(Settings { proxy, log, .. }: &Settings) -> [Value; 5] {
         json!([proxy.webhooks, webhooks]),
         json!(proxy.rate_limits),
         json!(log),
+        // Each delivery reads its files.
+        json!(alerts),
     ]
 }
 
@@ -219,12 +222,14 @@ impl Reloader {
         settings.proxy.webhooks = new.proxy.webhooks;
         settings.proxy.rate_limits = new.proxy.rate_limits;
         settings.log = new.log;
+        settings.alerts = new.alerts;
 
         let contents = sections(&settings);
         let remotes = remote_stores::build(&settings)?;
         let issuers = build_issuers(&settings)?;
         let webhooks = webhooks::build(&settings.proxy.webhooks)?;
         let rate_limits = settings.proxy.rate_limit_rules()?;
+        settings.alerts.iter().try_for_each(crate::alerts::check)?;
         let shared = self.targets.membership.as_ref().map(|_| Shared::of(&settings)?.text()).transpose()?;
         let front = self.front.get().and_then(Weak::upgrade).context("the node is stopping")?;
         let mut checkpoints = self.targets.checkpoints.get();

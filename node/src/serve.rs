@@ -35,6 +35,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
 use crate::address::SharedAddress;
+use crate::alerts::Alerter;
 use crate::audit::Auditing;
 use crate::bootstrap::{Applier, Bootstrap, formation};
 use crate::clock::Timekeeper;
@@ -177,6 +178,7 @@ impl Process<'_> {
         let shared_settings = SharedSettings::new(reloader.clone(), mirror.clone(), cluster.clone());
         let address = SharedAddress::new(settings, cluster.clone());
         let database = database::Watcher::start(settings, membership.as_ref().map(|it| it.watch()));
+        let alerts = Alerter::new(settings, cluster.clone());
         let commands = Runner::new(settings, store, &shared_settings, cluster)?;
         Ok(Arc::new(RunningNode {
             observer: observe::observer(settings, store, node, member.as_ref(), recorder),
@@ -198,6 +200,7 @@ impl Process<'_> {
             lost_nodes: Arc::default(),
             stop_check: StopCheck::new(settings, folder),
             health: Monitor::new(settings, folder, transport.tls.clone()),
+            alerts,
             commands,
             database,
             host: Default::default(),
@@ -413,6 +416,7 @@ impl Server<'_> {
                 never = Box::pin(running.shared_settings.run()) => Ok(never),
                 never = Box::pin(devices.supervise()) => Ok(never),
                 never = Box::pin(running.losses.run()) => Ok(never),
+                never = Box::pin(running.send_alerts()) => Ok(never),
             }
         };
         let keep_up = async {

@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 
-def self_signed(path: Path, address: str = "127.0.0.1", days_left: int = 1) -> Path:
-    """Writes a key and a certificate that is marked as a CA, as MinIO's `certgen` does."""
+def self_signed(path: Path, address: str = "127.0.0.1", days_left: int = 1, is_authority: bool = True) -> Path:
+    """Writes a key and a certificate. By default that is marked as a CA, as MinIO's `certgen` does."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name.from_rfc4514_string("CN=remote")
     end = datetime.now(UTC) + timedelta(days=days_left)
@@ -21,7 +21,7 @@ def self_signed(path: Path, address: str = "127.0.0.1", days_left: int = 1) -> P
         x509.CertificateBuilder(name, name, key.public_key(), 1)
         .not_valid_before(end - timedelta(days=10))
         .not_valid_after(end)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(x509.BasicConstraints(ca=is_authority, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address(address))]), critical=False)
         .sign(key, SHA256())
     )

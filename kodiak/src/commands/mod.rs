@@ -3,6 +3,7 @@
 pub mod address;
 pub mod addresses;
 pub mod admin;
+pub mod alerts;
 pub mod apply;
 pub mod audit;
 pub mod bucket;

@@ -16,7 +16,7 @@ use kodiak_node::config::settings::Settings;
 file has its section, such as [identity] or [image].
 If the file is named kodiak.toml, other commands take its directory as --data. The directory may be read-only.
 SIGTERM or SIGINT stops the server and leaves guests running.
-SIGHUP reloads the TLS certificate, remotes, issuers, webhooks, rate limits and the log level.
+SIGHUP reloads the TLS certificate, remotes, issuers, webhooks, rate limits, alerts and the log level.
 Logs go to standard error. Set KODIAK_LOG to filter them, for example KODIAK_LOG=debug.")]
 pub struct Run {
     /// Path to the configuration file.

@@ -31,7 +31,7 @@ impl Command for Show {
     }
 }
 
-/// Apply changed remotes, issuers, webhooks, rate limits and the log level to the running node.
+/// Apply changed remotes, issuers, webhooks, rate limits, alerts and the log level to the running node.
 #[derive(Args, Debug)]
 #[command(after_help = RELOAD)]
 pub struct Reload {}

@@ -7,6 +7,7 @@
 //! A command prints with [`crate::output`], and returns the facts of its text as an [`Outcome`].
 
 pub mod admin_keys;
+pub mod alerts;
 pub mod bucket;
 pub mod check;
 pub mod checkpoint;
@@ -52,6 +53,7 @@ const COMMANDS: &[Entry] = &[
     Entry::of::<shared_settings::Undo>(),
     Entry::of::<shared_settings::Get>(),
     Entry::of::<shared_settings::ShowHistory>(),
+    Entry::of::<alerts::Test>(),
     Entry::of::<clock::Confirm>(),
     Entry::of::<root_key::Root>(),
     Entry::of::<checkpoint::Create>(),

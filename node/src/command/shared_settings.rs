@@ -22,7 +22,7 @@ const SET: &str = "Examples:
   kodiak config set proxy.webhook.events.url https://hooks.example.com/kodiak proxy.webhook.events.token -
   kodiak config set --file settings.toml
 The value `-` is read from standard input. A ca_file or jwks_file is read on this computer, and sent to the nodes.
-Remotes, issuers, webhooks, rate limits and the log level apply at once. Other settings need a restart of each node.";
+Remotes, issuers, webhooks, rate limits, alerts and the log level apply at once. Other settings need a restart of each node.";
 
 fn set_help() -> String {
     let lines = keys::SHARED.chunks(3).map(|keys| format!("  {}", keys.join(", ")));

@@ -154,6 +154,7 @@ pub fn settings(
             listing_rows: LISTING_ROWS,
         },
         metrics: MetricsSettings { listen: Some(addresses.1), buckets: None },
+        alerts: None,
         tls: None,
         forwarding: Default::default(),
         audit: Default::default(),

@@ -28,6 +28,7 @@ use crate::config::layers::shared::history::History;
 use crate::config::managed;
 use crate::config::roles::{self, Role, Roles};
 
+pub use alerts::{AlertMail, AlertSettings, AlertSeverity, AlertWebhook, MailEncryption};
 pub use audit::AuditSettings;
 pub use checkpoint::CheckpointSettings;
 pub use issuer::IssuerSettings;
@@ -41,6 +42,7 @@ pub use users::AdminKeySettings;
 pub use volume_defaults::{VolumeDefaults, VolumePlacement};
 pub use webhook::WebhookSettings;
 
+mod alerts;
 mod audit;
 mod checkpoint;
 pub mod host;
@@ -74,6 +76,9 @@ pub struct Settings {
     /// Metrics for Prometheus.
     #[serde(default)]
     pub metrics: MetricsSettings,
+    /// Where findings are sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alerts: Option<AlertSettings>,
     /// The audit trail and the delivery of bucket logs.
     #[serde(default, skip_serializing_if = "AuditSettings::is_default")]
     pub audit: AuditSettings,
@@ -377,6 +382,7 @@ impl Settings {
         let trusted = trusted.chain(settings.proxy.remotes.values_mut().filter_map(|it| it.ca_file.as_mut()));
         let issuers = settings.proxy.issuers.values_mut();
         let trusted = trusted.chain(issuers.flat_map(|it| it.ca_file.iter_mut().chain(&mut it.jwks_file)));
+        let trusted = trusted.chain(settings.alerts.iter_mut().flat_map(AlertSettings::ca_files).flatten());
         let state = keys.chain(trusted).chain([&mut settings.database.file, &mut cluster.placement_key]);
         let stores = settings.chunks.stores.values_mut().filter_map(StoreSettings::path_mut);
         let indexes =
@@ -491,6 +497,7 @@ impl Settings {
     pub fn check(&self) -> Result<()> {
         self.audit.check()?;
         self.metrics.check()?;
+        self.alerts.iter().try_for_each(AlertSettings::check)?;
         roles::check(self)?;
         self.name.as_deref().map(crate::config::public_name::parse).transpose().context("invalid name")?;
         let LifecycleSettings { day, rate } = self.proxy.lifecycle;

@@ -58,6 +58,7 @@ fn shared(settings: &Settings) -> Result<Vec<(&'static str, Value)>> {
         ("proxy.lifecycle.day", json!(proxy.lifecycle.day)),
         ("[proxy.remote]", portable(json!(proxy.remotes))),
         ("[proxy.webhook]", portable(json!(proxy.webhooks))),
+        ("[alerts]", portable(json!(settings.alerts))),
         ("storage.repair.reclaim_age", json!(settings.storage.repair.reclaim_age)),
     ];
     if settings.roles.has(Role::Proxy) {

@@ -93,6 +93,17 @@ impl Monitor {
         self.assessor.assess()
     }
 
+    /// Assesses on a thread, because a shutdown would wait for a blocking task. Without a thread, the channel closes.
+    pub(crate) fn findings_in_background(&self) -> crate::alerts::Assessment {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let assessor = self.assessor.clone();
+        let assess = move || drop(sender.send(assessor.assess().map(|summary| summary.findings.clone())));
+        if let Err(error) = std::thread::Builder::new().name("health".into()).spawn(assess) {
+            tracing::warn!(%error, "failed to start the health assessment");
+        }
+        receiver
+    }
+
     /// Sets the health metrics from the last assessment, and returns at once.
     pub fn export(&self, is_serving: bool) {
         if is_serving && self.assessor.scraped.lock().replace(Instant::now()).is_none() {

@@ -38,6 +38,8 @@ pub struct Template {
     repair: RepairSettings,
     #[serde(default)]
     audit: crate::config::settings::AuditSettings,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    alerts: Option<crate::config::settings::AlertSettings>,
     control_plane: Option<ControlPlane>,
     #[serde(default)]
     admin_key: AdminKeySettings,
@@ -89,6 +91,7 @@ impl Template {
             forwarding: settings.forwarding.clone(),
             repair: settings.storage.repair.clone(),
             audit: settings.audit.clone(),
+            alerts: settings.alerts.clone(),
             control_plane,
             admin_key: settings.admin_key.clone(),
             overridden: settings.layers.overridden(),
@@ -128,6 +131,9 @@ impl Template {
         for (number, issuer) in issuers.values_mut().enumerate() {
             files.push((format!("issuer-{number}-ca.pem"), issuer.ca_file.as_mut()));
             files.push((format!("issuer-{number}-jwks.json"), issuer.jwks_file.as_mut()));
+        }
+        for (number, file) in self.alerts.iter_mut().flat_map(|alerts| alerts.ca_files()).enumerate() {
+            files.push((format!("alerts-{number}-ca.pem"), file));
         }
         if let Some(ControlPlane { chunks, image_catalogue, .. }) = &mut self.control_plane {
             files.push((
@@ -188,6 +194,7 @@ impl Template {
         (settings.forwarding, settings.storage.repair) = (self.forwarding, self.repair);
         settings.cluster.address = self.address;
         settings.audit = self.audit;
+        settings.alerts = self.alerts;
         if let Some(authority) = self.authority {
             authority.adopt(folder, settings)?;
         }

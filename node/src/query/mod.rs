@@ -56,6 +56,8 @@ pub enum Query {
     SharedSettings(serde_json::Value),
     /// The response is an [`address::VoteResponse`].
     Address(address::VoteRequest),
+    /// A question for the member's [`crate::alerts::Alerter`].
+    Alerts(serde_json::Value),
 }
 
 impl Query {

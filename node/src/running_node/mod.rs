@@ -6,6 +6,7 @@ mod queries;
 mod readiness;
 mod report;
 
+use std::convert::Infallible;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -18,6 +19,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::watch;
 
 use crate::address::SharedAddress;
+use crate::alerts::Alerter;
 use crate::checkpoint::scheduler::Checkpoints;
 use crate::clock::Timekeeper;
 use crate::command::Runner;
@@ -53,6 +55,7 @@ pub struct RunningNode {
     pub lost_nodes: Arc<LostNodes>,
     pub stop_check: StopCheck,
     pub health: Monitor,
+    pub(crate) alerts: Alerter,
     pub commands: Arc<Runner>,
     pub observer: Arc<Observer>,
     pub traffic: Arc<History>,
@@ -85,6 +88,7 @@ impl RunningNode {
     }
 
     pub async fn facts(&self) -> Facts {
+        let findings = self.commands.findings().into_iter().chain(self.shared_settings.finding());
         let sources = FactSources {
             store: &self.losses.store,
             reloader: &self.reloader,
@@ -92,9 +96,13 @@ impl RunningNode {
             traffic: &self.traffic,
             control_plane: &self.control_plane,
             is_member: self.membership.is_some(),
-            findings: self.commands.findings().into_iter().chain(self.shared_settings.finding()).collect(),
+            findings: findings.chain(self.alerts.findings()).collect(),
         };
         self.health.facts(sources).await
+    }
+
+    pub async fn send_alerts(&self) -> Infallible {
+        self.alerts.run(|| self.reloader.settings(), || self.health.findings_in_background()).await
     }
 
     pub async fn stock(&self) -> Result<Stock> {

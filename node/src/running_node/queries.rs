@@ -39,6 +39,7 @@ impl RunningNode {
                 serde_json::to_string(&Box::pin(self.shared_settings.respond(question)).await)
             }
             Query::Address(request) => serde_json::to_string(&self.address.vote(caller, request)),
+            Query::Alerts(question) => self.alerts.respond(caller, question).await,
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
             Query::UnlistedLoss(subject) => {

@@ -85,6 +85,7 @@ impl Proposal {
 fn check_start(settings: &Settings) -> Result<()> {
     remote_stores::build(settings)?;
     webhooks::build(&settings.proxy.webhooks)?;
+    settings.alerts.iter().try_for_each(crate::alerts::check)?;
     if settings.roles.has(Role::Proxy) {
         issuers::build(&settings.proxy.issuers)?;
     }

@@ -42,6 +42,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "diagnosis",
             "address",
             "database",
+            "alerts",
         ],
     ),
     ("planes", &["object_plane", "observe", "recovery", "control_plane"]),

@@ -46,6 +46,7 @@ const TITLES: &[(&str, Text)] = &[
     ("move-failing", t("Objects cannot move to their storage policy")),
     ("transfer-failing", t("An import or replication needs attention")),
     ("cleanup-held", t("A cleanup has stopped")),
+    ("alerts-failing", t("Alerts cannot be sent")),
     ("command-failed", t("A command has failed")),
     ("node-problem", t("A node reports a problem")),
     ("state-unknown", t("Part of the state is unknown")),

@@ -109,7 +109,8 @@ pub async fn unset_setting(cx: Context) -> Result<Form> {
     let (title, key) = (t("Unset"), cx.param("id"));
     // A remote, issuer, webhook or rate limit is invalid without some of its keys.
     let is_named = ["remote", "issuer", "webhook", "rate_limit"].map(|kind| format!("proxy.{kind}."));
-    let is_named = is_named.iter().any(|prefix| key.starts_with(prefix)) || key.starts_with("checkpoint.");
+    let is_named = is_named.iter().any(|prefix| key.starts_with(prefix))
+        || ["checkpoint.", "alerts.mail.", "alerts.webhook."].iter().any(|prefix| key.starts_with(prefix));
     let section = key.rsplit_once('.').filter(|_| is_named).map(|(section, _)| section);
     let choices = section.into_iter().chain([key]).map(|name| Choice::new(name, name));
 

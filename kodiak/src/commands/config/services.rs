@@ -98,6 +98,7 @@ fn check_proxy(settings: &Settings, findings: &mut Findings) {
     }
     findings.record(proxy.encryption.check().context("proxy.encryption.root_key"));
     findings.record(webhooks::build(&proxy.webhooks));
+    findings.record(settings.alerts.iter().try_for_each(kodiak_node::alerts::check));
     findings.record(issuers::build(&proxy.issuers));
     findings.record(remote_stores::build(settings));
     if let Some(keystone) = &proxy.keystone {

@@ -11,10 +11,11 @@ use crate::config::settings::units::keys::matches;
 
 pub(super) const HIDDEN: &str = "(hidden)";
 /// Secrets whose names do not show it. A Cinder driver's options can have any name.
-const SECRETS: [&str; 5] = [
+const SECRETS: [&str; 6] = [
     "user.*.key",
     "database.url",
     "proxy.webhook.*.url",
+    "alerts.webhook.url",
     "volume.backend.*.options",
     "volume.backend.*.options.*",
 ];

@@ -19,6 +19,11 @@ pub const A_FILE: &str = "(a file)";
 /// data from being deleted too early.
 pub const SHARED: &[&str] = &[
     "log.level",
+    "alerts.name",
+    "alerts.severity",
+    "alerts.delay",
+    "alerts.mail.*",
+    "alerts.webhook.*",
     "proxy.remote.*.*",
     "proxy.issuer.*.*",
     "proxy.webhook.*.*",

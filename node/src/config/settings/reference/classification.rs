@@ -6,6 +6,7 @@ use crate::config::settings::units::keys::{self, KEYS, Kind};
 /// The numeric keys that have no unit of size or time.
 const COUNTS: &[&str] = &[
     "*.server.max_connections",
+    "alerts.mail.port",
     "checkpoint.keep",
     "chunks.at_once",
     "compute.cpu_allocation_ratio",

@@ -20,6 +20,7 @@ pub const KEYS: &[(&str, Kind)] = &[
     ("*.server.max_body", Kind::Size(BYTES)),
     ("*.server.request_timeout", Kind::Duration(SECONDS)),
     ("admin_key.overlap", Kind::Duration(SECONDS)),
+    ("alerts.delay", Kind::Duration(SECONDS)),
     ("audit.bucket_log_interval", Kind::Duration(SECONDS)),
     ("audit.retention", Kind::Duration(SECONDS)),
     ("checkpoint.every", Kind::Duration(SECONDS)),
