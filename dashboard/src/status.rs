@@ -1,6 +1,10 @@
 //! The responses of the admin API, below `/admin/v1`.
 
+mod chunks;
+
 use serde::{Deserialize, Serialize};
+
+pub use chunks::{ChunkOwner, ChunkUsage};
 
 /// `GET /health`: what `kodiak status` prints.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -205,6 +205,7 @@ impl Process<'_> {
             database,
             host: Default::default(),
             checkpoints,
+            chunks: Default::default(),
             traffic: Arc::default(),
             reloader,
             shared_settings,

@@ -232,6 +232,7 @@ def test_only_cloud_administrators_use_the_admin_api(cloud):
             ("GET", "hosts/none/drain", 404),
             ("POST", "commands/node/drain", 400),
             ("GET", "commands/config/history", 200),
+            ("GET", "chunks", 200),
         ]:
             url, headers = f"{cloud.url}/admin/v1/{route}", {"X-Auth-Token": token}
             response = requests.request(method, url, headers=headers, json={} if method == "POST" else None)
@@ -241,6 +242,7 @@ def test_only_cloud_administrators_use_the_admin_api(cloud):
 def test_members_get_no_administration(ui):
     expect(ui.page.locator(".sidebar")).not_to_contain_text("Administration")
     expect(ui.main).not_to_contain_text("Largest buckets")
+    expect(ui.main).not_to_contain_text("Largest volumes")
     of_store = ["/health", "/overview", "/activity", "/activity?tab=failed"]
     for path in (*of_store, "/users", "/projects", "/groups", "/hypervisors"):
         assert ui.goto(path).status == 403, path

@@ -70,6 +70,21 @@ def test_find_the_bucket_that_fills_the_store(store, open_browser):
     ui.at(f"video team {MARKUP}")
 
 
+def test_find_the_image_that_fills_the_store(cloud, log_in, user):
+    name = f"installer {MARKUP}"
+    user.image(name, random.Random(1).randbytes(40 * MIB))
+    until(lambda: "40.0 MiB" in cloud.kodiak("usage"), "the image is counted")
+
+    ui = log_in(cloud.admin)
+    largest = card(ui, "Largest volumes, images and backups")
+    expect(largest.locator("tbody tr").first.locator("td")).to_contain_text([name, "Image", "40 MiB", "40 MiB"])
+    largest.get_by_role("link", name="Show all").click()
+    ui.at("Activity")
+    ui.check("operator-chunks")
+    largest.get_by_role("link", name=name).click()
+    ui.at(name)
+
+
 def test_find_why_a_client_gets_403(cloud, log_in, user):
     s3 = user.s3()
     s3.create_bucket(Bucket="invoices")

@@ -124,6 +124,11 @@ def test_a_limited_administrator_runs_only_the_commands_of_its_scope(cloud, sign
     assert {cloud.call(signer, *change).status_code for change in CHANGING_PARAMETERS} == {403}
 
 
+def test_only_administrators_of_the_cloud_learn_who_uses_the_chunks(cloud):
+    statuses = {name: cloud.send(name, "POST", "/_admin/chunks", b'{"limit": 1}').status_code for name in cloud.keys}
+    assert statuses == {name: 200 if name in {"root", "full", "read-only"} else 403 for name in cloud.keys}
+
+
 @pytest.mark.parametrize("signer", ["read-only", "apply", "revoked"])
 def test_only_a_full_key_reaches_objects_secrets_and_iam(cloud, signer):
     requests = [

@@ -13,8 +13,8 @@ MIB = 1 << 20
 RESERVE = 16
 
 
-def start(node, *options):
-    node.up("--services", "identity,volume", *options).stop()
+def start(node, *options, services="identity,volume"):
+    node.up("--services", services, *options).stop()
     config = node.config.read_text().replace('driver = "file"', 'driver = "object"')
     node.config.write_text(config.replace('folder = "volumes"\n', ""))
     return node.configure("chunks", free_after=0).up().cinder(node.admin_token())

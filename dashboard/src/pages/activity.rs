@@ -1,5 +1,6 @@
 //! Who uses the space, and which requests fail or are slow, as in `kodiak usage` and `kodiak trace`.
 
+pub mod chunks;
 mod requests;
 pub mod usage;
 
@@ -36,7 +37,10 @@ pub async fn page(cx: Context) -> Result<Page> {
     page.search = selection.map(|_| t("A bucket, or status=403"));
     page.blocks = match selection {
         Some(selection) => requests::blocks(&cx, selection).await?,
-        None => usage::blocks(&cx).await?,
+        None => {
+            let (buckets, owners) = tokio::join!(usage::blocks(&cx), chunks::blocks(&cx));
+            buckets?.into_iter().chain(owners).collect()
+        }
     };
     Ok(page)
 }

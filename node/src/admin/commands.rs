@@ -9,39 +9,66 @@ use hyper::header::{CACHE_CONTROL, CONTENT_TYPE};
 use hyper::{Response, StatusCode};
 use kodiak_proxy::http::{ResponseBody, full, streamed};
 use kodiak_proxy::s3::admin_api::{AdminApi, AdminRequest, DOCUMENT, S3Error, Scope, VERSION};
-use serde_json::Map;
+use serde::Deserialize;
+use serde_json::{Map, json};
 
 use crate::command::admin_keys::Login;
-use crate::command::{Command, Effect, Events, Prepared, Request, Runner, openapi};
+use crate::command::{Command, Effect, Events, Prepared, Request, openapi};
 use crate::config::settings::Settings;
+use crate::control_plane::chunk_usage;
 use crate::output::redirect::{Caller, Event};
 use crate::output::with_causes;
+use crate::running_node::RunningNode;
 
 pub(super) const EVENTS: &str = "application/x-ndjson";
 
 pub struct Commands {
-    runner: Arc<Runner>,
+    running: Arc<RunningNode>,
     node: String,
     /// The first `[[user]]`, as `account:name`.
     root_user: Option<String>,
 }
 
 impl Commands {
-    pub fn new(settings: &Settings, runner: Arc<Runner>) -> Commands {
+    pub fn new(settings: &Settings, running: Arc<RunningNode>) -> Commands {
         let root_user = settings.users.first().map(|user| format!("{}:{}", user.account, user.name));
-        Commands { runner, node: settings.cluster.node.clone(), root_user }
+        Commands { running, node: settings.cluster.node.clone(), root_user }
+    }
+
+    fn is_root(&self, request: &AdminRequest) -> bool {
+        request.principal.member.is_none() && self.root_user.as_ref() == Some(&request.principal.user)
+    }
+
+    /// For `kodiak usage`. Other administrators of the store see all buckets, but no project's volumes.
+    async fn chunk_usage(&self, request: &AdminRequest) -> Result<Response<ResponseBody>, S3Error> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Query {
+            limit: usize,
+        }
+
+        let is_allowed = match &request.key {
+            Some(key) => key.invited_until.is_none() && matches!(key.scope, Scope::Full | Scope::ReadOnly),
+            None => self.is_root(request),
+        };
+        if !is_allowed {
+            return Err(S3Error::denied("Their names need a read-only or full admin key, or the root key."));
+        }
+        let Query { limit } = serde_json::from_slice(&request.body)
+            .map_err(|error| S3Error::invalid_argument(format!("The body is invalid: {error}.")))?;
+
+        let usage = self.running.chunks.largest(self.running.health.database(), limit).await;
+        respond("application/json", full(json!(usage).to_string()))
     }
 
     fn authorize(&self, request: &AdminRequest, command: &Prepared) -> Result<(), S3Error> {
         let name = &command.request.name;
-        let is_root =
-            request.principal.member.is_none() && self.root_user.as_ref() == Some(&request.principal.user);
         let scope = match &request.key {
             Some(key) if key.invited_until.is_some() && name != Login::NAME => {
                 return Err(S3Error::denied("A login token works only with `kodiak login`."));
             }
             Some(key) => key.scope,
-            None if is_root => Scope::Full,
+            None if self.is_root(request) => Scope::Full,
             // Such a user administers the buckets, but must not get the secrets of the whole cloud.
             None => Scope::ReadOnly,
         };
@@ -111,21 +138,24 @@ impl AdminApi for Commands {
         if request.path == DOCUMENT {
             return respond("application/json", full(format!("{:#}\n", openapi::document())));
         }
+        if request.path == chunk_usage::ROUTE {
+            return self.chunk_usage(&request).await;
+        }
         let command = prepare(&request)?;
         self.authorize(&request, &command)?;
 
         let accepted = Event::Accepted {
             node: self.node.clone(),
             version: crate::process::version().to_owned(),
-            addresses: self.runner.addresses().await,
+            addresses: self.running.commands.addresses().await,
         };
         let caller = Caller {
             user: request.principal.user,
             address: Some(request.address),
             admin_key: request.key.map(|key| key.access_key),
         };
-        let events =
-            stream::iter([lines(&[accepted])]).chain(event_lines(self.runner.start(command, caller)));
+        let events = stream::iter([lines(&[accepted])])
+            .chain(event_lines(self.running.commands.start(command, caller)));
         respond(EVENTS, streamed(events.map(Ok)))
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::{Json, Router};
-use kodiak_dashboard::status::{Assessment, ConfiguredKey, FailedJob, Pool, Status};
+use kodiak_dashboard::status::{Assessment, ChunkUsage, ConfiguredKey, FailedJob, Pool, Status};
 use kodiak_service::context::Gate;
 use kodiak_service::frame::{Frame, framed};
 use kodiak_service::policy::Policy;
@@ -37,6 +37,7 @@ RunCommand = "rule:cloud_admin"
 "#;
 const MAX_BODY: usize = 512 << 10;
 const MAX_FAILED_JOBS: u32 = 50;
+const MAX_CHUNK_OWNERS: usize = 25;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Admin {
@@ -68,6 +69,7 @@ pub fn start(running: &Arc<RunningNode>, wiring: &mut Wiring<'_>) -> anyhow::Res
         .get("/admin/v1/health", "cloud_admin", assess)
         .get("/admin/v1/keys", "cloud_admin", keys)
         .get("/admin/v1/capacity", "cloud_admin", pools)
+        .get("/admin/v1/chunks", "cloud_admin", chunks)
         .post("/admin/v1/jobs/{id}/retry", "RetryJobs", actions::retry_job)
         .post("/admin/v1/checkpoints", "CreateCheckpoint", actions::create_checkpoint)
         .get("/admin/v1/hosts/{name}/drain", "cloud_admin", actions::show_drain)
@@ -95,6 +97,11 @@ async fn assess(State(admin): State<Arc<Admin>>) -> Result<Json<Assessment>> {
 async fn pools(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<Pool>>> {
     let summary = summary(admin.running.clone()).await?;
     Ok(Json(admin.capacity.describe(&views::pools(&summary))))
+}
+
+async fn chunks(State(admin): State<Arc<Admin>>) -> Result<Json<ChunkUsage>> {
+    let usage = admin.running.chunks.largest(admin.running.health.database(), MAX_CHUNK_OWNERS).await;
+    usage.map(Json).map_err(|why| Error::Unavailable(format!("The sizes are unknown: {why}.")))
 }
 
 async fn keys(State(admin): State<Arc<Admin>>) -> Result<Json<Vec<ConfiguredKey>>> {

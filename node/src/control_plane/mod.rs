@@ -3,6 +3,7 @@
 pub mod backup;
 pub mod binding;
 mod catalog_urls;
+pub mod chunk_usage;
 pub mod compute;
 pub(crate) mod containers;
 pub mod control;

@@ -69,7 +69,7 @@ impl Proxy {
         s3.serve_website_hosts(proxy.website.hosts.clone());
         let rate_limits = running.reloader.rate_limits.clone();
         s3.serve_observer(running.observer.clone());
-        s3.serve_admin_api(Arc::new(Commands::new(settings, running.commands.clone())));
+        s3.serve_admin_api(Arc::new(Commands::new(settings, running.clone())));
         s3.serve_health(running);
         if !proxy.s3.check_region {
             s3.accept_any_region();

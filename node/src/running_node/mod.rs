@@ -24,6 +24,7 @@ use crate::checkpoint::scheduler::Checkpoints;
 use crate::clock::Timekeeper;
 use crate::command::Runner;
 use crate::config::roles::Roles;
+use crate::control_plane::chunk_usage::ChunkCounter;
 use crate::control_plane::state::State;
 use crate::health::may_stop::StopCheck;
 use crate::health::{FactSources, Facts, Monitor};
@@ -58,6 +59,7 @@ pub struct RunningNode {
     pub(crate) alerts: Alerter,
     pub commands: Arc<Runner>,
     pub observer: Arc<Observer>,
+    pub(crate) chunks: ChunkCounter,
     pub traffic: Arc<History>,
     pub reloader: Arc<Reloader>,
     pub shared_settings: Arc<SharedSettings>,

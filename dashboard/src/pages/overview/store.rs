@@ -10,7 +10,7 @@ use crate::api::Service;
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::{Text, t};
-use crate::pages::activity::usage;
+use crate::pages::activity::{chunks, usage};
 use crate::pages::chart::{Chart, Scale, Series, Timeline};
 use crate::pages::health;
 use crate::status::{Assessment, Growth, Pool, Rate};
@@ -47,10 +47,11 @@ async fn in_time<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
 
 /// A section that cannot be loaded shows its error, and leaves the others.
 pub async fn blocks(cx: &Context) -> Vec<Html> {
-    let (assessment, pools, buckets) = tokio::join!(
+    let (assessment, pools, buckets, owners) = tokio::join!(
         in_time(cx.fetch::<Assessment>(Service::Admin.get("/health"), "")),
         in_time(cx.fetch::<Vec<Pool>>(Service::Admin.get("/capacity"), "")),
-        in_time(usage::largest(cx))
+        in_time(usage::largest(cx)),
+        in_time(async { Ok(chunks::largest(cx).await) })
     );
     let failed = |title: Text, error: &Error| vec![Html::of(&Facts::failed(title, error))];
 
@@ -64,6 +65,7 @@ pub async fn blocks(cx: &Context) -> Vec<Html> {
     if cx.has(Service::S3) {
         blocks.extend(buckets.unwrap_or_else(|error| failed(t("Largest buckets"), &error)));
     }
+    blocks.extend(owners.unwrap_or_default());
     blocks
 }
 

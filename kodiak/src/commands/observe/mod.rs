@@ -1,5 +1,6 @@
 //! The commands that show what the store is doing. Clients choose the names that they print, so all text is escaped.
 
+mod chunks;
 pub mod top;
 pub mod trace;
 pub mod usage;

@@ -1,4 +1,4 @@
-//! `kodiak usage`: the space of each account and bucket.
+//! `kodiak usage`: the space of each account, bucket, volume, image and backup.
 
 use std::time::Duration;
 
@@ -7,9 +7,10 @@ use bytesize::ByteSize;
 use clap::Args;
 use kodiak_node::s3_client::Target;
 use kodiak_proxy::observe::{self, Space, USAGE_ROUTE, UsageRow};
-use serde_json::json;
+use serde::Serialize;
+use serde_json::{Value, json};
 
-use super::{INVALID_RESPONSE, ask, print_json, print_lines, table};
+use super::{INVALID_RESPONSE, ask, chunks, print_json, print_lines, table};
 
 const TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -26,7 +27,7 @@ pub struct Usage {
     /// Only buckets of this name.
     #[arg(long)]
     bucket: Option<String>,
-    /// Name at most this many buckets, the largest first.
+    /// Name at most this many buckets, and this many volumes, images and backups, the largest first.
     #[arg(long, default_value_t = 50)]
     limit: usize,
     /// Print JSON.
@@ -34,6 +35,15 @@ pub struct Usage {
     json: bool,
     #[command(flatten)]
     target: Target,
+}
+
+/// What `--json` prints.
+#[derive(Serialize)]
+struct Report<'a> {
+    #[serde(flatten)]
+    usage: &'a observe::Usage,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    chunks: Option<Value>,
 }
 
 /// Runs the command.
@@ -47,10 +57,19 @@ pub fn run(options: Usage) -> Result<()> {
     let usage: observe::Usage =
         serde_json::from_slice(&ask(&server, USAGE_ROUTE, &query)?).context(INVALID_RESPONSE)?;
 
+    // The names come from the database, whose outage must not hide the other figures.
+    let owners =
+        usage.buckets.iter().any(chunks::holds_chunks).then(|| chunks::fetch(&server, options.limit));
+
     if options.json {
-        print_json(&usage)?;
+        let chunks = owners.map(|owners| match owners {
+            Ok(owners) => json!(owners),
+            Err(error) => json!({ "error": format!("{error:#}") }),
+        });
+        print_json(&Report { usage: &usage, chunks })?;
     } else {
-        print_lines(&[tables(&usage), notes(&usage)].concat());
+        let owners = owners.map(|owners| [vec![String::new()], chunks::lines(&owners)].concat());
+        print_lines(&[tables(&usage), owners.unwrap_or_default(), notes(&usage)].concat());
     }
     ensure!(
         usage.unreadable_accounts.is_empty(),
