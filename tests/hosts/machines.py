@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+import uuid
 
 from datacenter import NETWORK, Datacenter, Host, configure, listeners, sh
 from failover import patroni
@@ -32,6 +33,8 @@ class Machine(Host):
             parent.stdout.readline()
         self.children, self.init = [parent], int(sh("pgrep", "--parent", parent.pid))
         self.enter = ["nsenter", f"--target={self.init}", "--net", "--pid", "--mount"]
+        (self.system / "boot_id").write_text(f"{uuid.uuid4()}\n")
+        sh(*self.enter, "mount", "--bind", self.system / "boot_id", "/proc/sys/kernel/random/boot_id")
         # A hypervisor would otherwise open the other machines' volume sockets directly.
         for other in {self.data.with_name(f"h{number}") for number in (1, 2, 3)} - {self.data}:
             other.mkdir(mode=0o700, exist_ok=True)

@@ -69,7 +69,7 @@ use crate::model::{GIB, Owned, StoreRank, Survives};
 use crate::settings::{BackendSettings, Settings};
 use crate::store::{MIGRATIONS, install_totals};
 use crate::tasks::Backend;
-use host_claim::Process;
+use host_claim::Claim;
 
 /// What the service is given by the program that it runs in.
 pub struct Dependencies {
@@ -108,8 +108,8 @@ pub struct Parts {
     log: Log,
     compute: Arc<OnceLock<Peer>>,
     role: Role,
-    /// This process, if it has to claim its host name.
-    process: Option<Process>,
+    /// Set if this process has to claim its host name.
+    claim: Option<Claim>,
     /// False while another process holds the host name.
     runs_backends: watch::Sender<bool>,
     /// Whether this process takes the jobs that send events to the compute service.
@@ -187,7 +187,7 @@ impl Volumes {
         }
         let contested = exports.as_ref().filter(|_| deployment.shares_database);
         let volumes = Volumes(Arc::new(Parts {
-            process: contested.map(|exports| Process::current(exports.folder())),
+            claim: contested.map(|exports| Claim::open(exports.folder())),
             role: deployment.role,
             runs_backends: watch::Sender::new(false),
             takes_events: watch::Sender::new(false),

@@ -30,9 +30,11 @@ impl Volumes {
         let mut parts = self.available_backends().await;
         let mut db = self.db.write().await?;
         let runs_backends = self.role != Role::Api && self.may_use_host_name(&mut db).await?;
+        let mut claimed_at = None;
         if runs_backends {
             let mut row = self.host_row(ServiceKind::Backup);
-            self.process.iter().for_each(|process| process.claim(&mut row.capabilities));
+            self.claim.iter().for_each(|claim| claim.add_to(&mut row.capabilities));
+            claimed_at = Some(row.updated_at);
             parts.push(row);
         } else {
             parts.clear();
@@ -56,6 +58,9 @@ impl Volumes {
         // Events wait for a process with a compute service. If the cloud has none, any process discards them.
         let has_sender = services.iter().any(|service| service.capabilities.contains_key(SENDS_EVENTS));
         self.takes_events.send_replace(self.compute.get().is_some() || !has_sender);
+        if let Some((claim, at)) = self.claim.as_ref().zip(claimed_at) {
+            claim.remember(at).await;
+        }
         Ok(())
     }
 
@@ -70,7 +75,7 @@ impl Volumes {
             }
             Ok(db.commit().await?)
         };
-        if self.process.is_some()
+        if self.claim.is_some()
             && let Err::<(), _>(error) = timeout(RELEASE_TIMEOUT, release).await.map_err(|_| late()).flatten()
         {
             tracing::warn!(%error, "failed to release the volume host name; it expires in a minute");
@@ -78,9 +83,9 @@ impl Volumes {
     }
 
     async fn may_use_host_name(&self, db: &mut Connection) -> Result<bool> {
-        let Some(process) = &self.process else { return Ok(true) };
+        let Some(claim) = &self.claim else { return Ok(true) };
         let row = Service::get(db, &self.host_row(ServiceKind::Backup).id).await?;
-        let Some(rival) = row.and_then(|row| process.rival(&row)) else { return Ok(true) };
+        let Some(rival) = row.and_then(|row| claim.rival(&row)) else { return Ok(true) };
         tracing::error!(
             host = self.settings.host,
             used_by = %rival,
