@@ -264,7 +264,7 @@ tests:
         eval_time: 8m
         exp_alerts:
           - exp_labels: { severity: critical }
-            exp_annotations: { summary: "Highly available servers await recovery. Check the hosts and their capacity." }
+            exp_annotations: { summary: "Servers await recovery. Read their faults, and check the hosts and their capacity." }
 
   - name: services that do not start, but not a slow start
     interval: 1m

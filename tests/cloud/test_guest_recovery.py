@@ -79,3 +79,25 @@ def test_another_server_stays_off_after_a_crash(tenant):
 
     wait_for_status(tenant, server, "SHUTOFF")
     assert actions(tenant, server) == ["stop", "create"]
+
+
+def test_a_server_starts_again_when_its_volume_returns_after_the_node(cloud, tenant):
+    cloud.down()
+    with open(cloud.data / "kodiak.toml", "a") as settings:
+        settings.write('\n[volume.backend.late]\ndriver = "file"\nfolder = "late"\n')
+    cloud.up()
+    cloud.admin.block_storage.create_type(name="late", extra_specs={"volume_backend_name": "late"})
+    volume = tenant.volume(volume_type="late")
+    disk = {"source_type": "volume", "destination_type": "volume", "uuid": volume}
+    server = tenant.create("waiting", block_device_mapping=[disk])
+    tenant.wait(server)
+
+    cloud.down()
+    [file] = (cloud.data / "late").glob(f"*{volume}*.raw")
+    hidden = file.rename(cloud.folder / file.name)
+    cloud.up()
+    assert "A disk of the server cannot be reached" in wait_for_status(tenant, server, "ERROR").fault["message"]
+
+    hidden.rename(file)
+    assert wait_for_status(tenant, server, "ACTIVE").fault is None
+    assert cloud.virsh("domstate", server).strip() == "running"

@@ -5,6 +5,7 @@ import os
 import re
 import socket
 from pathlib import Path
+from typing import Any
 
 from failover.machine import Lan, Machine
 from framework import kodiak, run, wait_until
@@ -34,6 +35,7 @@ class GuestCloud:
 
     def _launch(self) -> str:
         catalog = self.client.log_in(ADDRESS)
+        self._compute = catalog["compute"]
         flavor = {"name": "test", "ram": 128, "vcpus": 1, "disk": 1}
         self.client.call("POST", f"{catalog['compute']}/flavors", json={"flavor": flavor})
         about = {"name": "guest", "disk_format": "qcow2", "container_format": "bare"}
@@ -49,6 +51,45 @@ class GuestCloud:
         options = ["--ha", "--flavor", "test", "--key", f"{self._key}.pub", "--json"]
         [server] = json.loads(kodiak("launch", *options, "guest", "web", **self._laptop).stdout)
         return str(server["address"])
+
+    def compute(self, method: str, path: str, **options: Any) -> Any:
+        headers = {"OpenStack-API-Version": "compute 2.96"}
+        response = self.client.call(method, self._compute + path, headers=headers, **options)
+        return response.json() if response.content else None
+
+    def servers(self) -> dict[str, Any]:
+        """By name."""
+        return {server["name"]: server for server in self.compute("GET", "/servers/detail")["servers"]}
+
+    def settled(self, name: str) -> Any:
+        def is_idle(server: Any) -> bool:
+            return not server["OS-EXT-STS:task_state"]
+
+        return wait_until(f"{name} is idle", lambda: self.servers()[name], BOOT_TIMEOUT, accept=is_idle, interval=0.5)
+
+    def add_empty_server(self, name: str) -> None:
+        """It is not highly available. Its QEMU opens a volume, and finds no system on it."""
+        disk = {"source_type": "blank", "destination_type": "volume", "volume_size": 1, "boot_index": 0}
+        [flavor] = [it["id"] for it in self.compute("GET", "/flavors")["flavors"] if it["name"] == "test"]
+        server = {"name": name, "flavorRef": flavor, "networks": "none", "block_device_mapping_v2": [disk]}
+        self.compute("POST", "/servers", json={"server": server})
+        assert self.settled(name)["status"] == "ACTIVE"
+
+    def history(self, name: str) -> list[tuple[str, str | None]]:
+        """Each action with the reason why it failed, the newest first."""
+        actions = self.compute("GET", f"/servers/{self.servers()[name]['id']}/os-instance-actions")["instanceActions"]
+        return [(it["action"], it["message"]) for it in actions]
+
+    def live_migrate(self, name: str) -> None:
+        action = {"os-migrateLive": {"host": None, "block_migration": "auto"}}
+        self.compute("POST", f"/servers/{self.servers()[name]['id']}/action", json=action)
+        self.settled(name)
+        assert self.history(name)[0] == ("live-migration", None)
+
+    def machines_running(self, server: Any) -> list[Machine]:
+        """Those that have a QEMU for the server."""
+        pattern = f"^[^ ]*qemu-system.*guest={server['id']}"
+        return [it for it in self.machines if it.is_on and it.run("pgrep", "-f", pattern, check=False).stdout]
 
     def answers(self) -> bool:
         """Whether the guest's ssh server responds on its floating IP."""

@@ -42,6 +42,14 @@ def boot(machine: Machine) -> Machine:
     return machine
 
 
+def boot_cloud_member(machine: Machine) -> None:
+    """Starts what the package's units start on a machine that was set up with an address and a LAN range."""
+    boot(machine)
+    machine.start_service("kodiak", KODIAK, "up", "--data", DATA)
+    machine.start_service("address", KODIAK, "address", "serve", "--data", DATA, capabilities=["net_admin", "net_raw"])
+    machine.start_service("lan", KODIAK, "lan", "serve", "eth0", "--data", DATA, capabilities=["net_admin"])
+
+
 def new_machine(lan: Lan) -> Machine:
     return boot(lan.add_machine())
 

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::StatusCode;
 use kodiak_service::body::Attributes;
+use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Database, Record, Write};
 use kodiak_service::queue::{Event, Queue, Task, Worker};
 use kodiak_service::vault::Vault;
@@ -67,6 +67,9 @@ pub struct RunCommand {
     guest: Guest,
     command: Command,
     encrypted_admin_password: Option<String>,
+    /// See [`Failure::unless_retried`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retries_until: Option<Timestamp>,
     outcome: Option<Outcome>,
 }
 
@@ -78,6 +81,7 @@ impl RunCommand {
             guest: server.guest(can_start),
             command: command.clone(),
             encrypted_admin_password: server.details.encrypted_admin_password.clone().filter(|_| can_start),
+            retries_until: None,
             outcome: None,
         }
     }
@@ -105,8 +109,7 @@ impl RunCommand {
         if self.command == Command::Destroy && is_unwanted {
             return Ok(Ok(vec![Change::Power(PowerState::Unknown)]));
         }
-        let message = format!("Host {} is down. Start it again, or evacuate the server.", agent.host);
-        Ok(Err(Failure { code: StatusCode::SERVICE_UNAVAILABLE.as_u16(), message }))
+        Ok(Err(Failure::host_is_down(&agent.host)))
     }
 
     /// The guest with the password in its config drive. The password is never stored in plain text.
@@ -142,7 +145,7 @@ impl Task for RunCommand {
         let guest = self.guest_with_password(&agent.vault)?;
         self.outcome = Some(match agent.link.execute(guest, self.command.clone()).await {
             Ok(power) => Ok(vec![Change::Power(power)]),
-            Err(error) => Err(Failure::unless_transient(error)?),
+            Err(error) => Err(Failure::unless_retried(error, self.retries_until)?),
         });
         Ok(())
     }

@@ -12,6 +12,7 @@ mod volumes;
 use std::time::Duration;
 
 use kodiak_service::Result;
+use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Database, Write};
 use kodiak_service::queue::{Event, Queue, Task};
 use serde::{Deserialize, Serialize};
@@ -88,12 +89,15 @@ impl Conductor {
 pub struct Conduct {
     ticket: Ticket,
     work: Work,
+    /// See [`Failure::unless_retried`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    retries_until: Option<Timestamp>,
     outcome: Option<Outcome>,
 }
 
 impl Conduct {
-    pub fn new(ticket: Ticket, work: Work) -> Conduct {
-        Conduct { ticket, work, outcome: None }
+    pub fn new(ticket: Ticket, work: Work, retries_until: Option<Timestamp>) -> Conduct {
+        Conduct { ticket, work, retries_until, outcome: None }
     }
 }
 
@@ -110,7 +114,7 @@ impl Task for Conduct {
     async fn act(&mut self, _: OneStep, conductor: &Conductor) -> Result<()> {
         self.outcome = Some(match conductor.run(&self.ticket, &self.work).await {
             Ok(changes) => Ok(changes),
-            Err(error) => Err(Failure::unless_transient(error)?),
+            Err(error) => Err(Failure::unless_retried(error, self.retries_until)?),
         });
         Ok(())
     }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::disks::{self, Files};
 use super::domain::{Definition, Placement};
-use super::error::{from_host, remove};
+use super::error::{explain_start, from_host, remove};
 use super::layout::Layout;
 use super::libvirt::Connection;
 use super::power::{self, Action, DomainState};
@@ -218,7 +218,7 @@ impl Operation<'_> {
             if state != DomainState::Saved {
                 self.conceal_other_volumes().await?;
             }
-            self.act(Action::Start).await?;
+            self.act(Action::Start).await.map_err(explain_start)?;
         }
         self.record(LastPower::Running(self.hypervisor.instance().unwrap_or_default())).await?;
         if matches!(self.state().await?, DomainState::Paused | DomainState::Stalled) {

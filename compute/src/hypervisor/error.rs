@@ -7,6 +7,8 @@ use std::process::{Command, Stdio};
 use http::StatusCode;
 use kodiak_service::{Error, Result};
 
+use crate::model::restart::UNREACHABLE_DISK;
+
 /// A failure that a retry is not expected to fix. Unlike `Error::Internal`, it keeps its message.
 pub fn fault(message: impl Into<String>) -> Error {
     Error::Named {
@@ -18,6 +20,18 @@ pub fn fault(message: impl Into<String>) -> Error {
 
 pub fn from_host(error: kodiak_host::Error) -> Error {
     if error.is_transient() { Error::Unavailable(error.to_string()) } else { fault(error.to_string()) }
+}
+
+/// Names the cause if QEMU could not start because an NBD server is away, or has closed the connection.
+pub fn explain_start(error: Error) -> Error {
+    const SIGNS: [&str; 3] =
+        ["Failed to read initial magic", "Requested export not available", "Failed to connect to '"];
+    let message = error.to_string();
+    if !SIGNS.iter().any(|sign| message.contains(sign)) {
+        return error;
+    }
+    let message = format!("{UNREACHABLE_DISK} Run `kodiak status`. {message}");
+    if matches!(error, Error::Unavailable(_)) { Error::Unavailable(message) } else { fault(message) }
 }
 
 pub fn from_io(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {

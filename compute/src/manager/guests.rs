@@ -22,6 +22,7 @@ use crate::model::action::Action;
 use crate::model::guest::{PowerState, ServerId};
 use crate::model::plan;
 use crate::model::recovery::Recovery;
+use crate::model::restart::Restart;
 use crate::model::server::Server;
 use crate::model::state::{Verb, VmState};
 use crate::store;
@@ -172,7 +173,14 @@ impl Compute {
         let server = &mut edit.server;
         server.power_state = power;
         server.details.out_of_space_since = guests.out_of_space.contains(&read.id).then(Timestamp::now);
+        if server.vm_state != VmState::Error {
+            // It said why the server could not leave this host.
+            server.details.fault = None;
+        }
         let mut verb = repair(server.vm_state, power);
+        if verb == Some(Verb::Recover) {
+            server.details.restart = Some(Restart::new(server.vm_state, server.details.actions + 1));
+        }
         if power == PowerState::Crashed && restarts_after_crash(server) {
             match Recovery::next(server) {
                 Some(recovery) => server.details.recovery = Some(recovery),
@@ -189,7 +197,7 @@ impl Compute {
         let Some(verb) = verb else { return edit.save().await.map(drop) };
         let action = verb.name();
         tracing::info!(server = %read.id, power = power.word(), action, "guest differs from its server");
-        let steps = if verb == Verb::Stop { plan::stop(server) } else { plan::recover(server) };
+        let steps = if verb == Verb::Stop { plan::stop(server) } else { plan::recover(server.vm_state) };
         let actor = system_actor(server);
         match edit.begin(&actor, verb, steps).await {
             // A live migration is being settled.

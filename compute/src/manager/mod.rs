@@ -7,6 +7,7 @@ mod guests;
 pub mod moves;
 mod reconcile;
 pub mod recovery;
+mod restarts;
 pub mod restore;
 pub mod risks;
 mod roles;

@@ -3,23 +3,24 @@
 //! Every conductor runs this. It needs no lease, because each decision is made again under compute's write lock. A wrong
 //! decision costs a reboot and no data, because an evacuation fences the volumes before it starts the guest.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Connection, Select, execute};
-use kodiak_service::{Result, heartbeat, values};
+use kodiak_service::peer::found;
+use kodiak_service::{Error, Result, heartbeat, values};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
 use super::moves::{Mover, is_up, system_actor};
-use super::{Compute, Edit, workflow};
+use super::{Compute, Edit, restarts, workflow};
 use crate::model::action::{Action, Failure, Ticket};
-use crate::model::guest::ServerId;
+use crate::model::guest::{PowerState, ServerId};
 use crate::model::host::{Role, Service};
 use crate::model::plan::{self, Step};
 use crate::model::recovery::{HA_ENABLED, Recovery};
-use crate::model::server::Server;
+use crate::model::server::{Fault, Server};
 use crate::model::state::{Status, TaskState, Verb, VmState};
 use crate::store;
 
@@ -119,16 +120,20 @@ impl Compute {
 
     pub(super) async fn keep_servers_available(self, stop: watch::Receiver<bool>) {
         let controller = Mutex::new(Controller::new());
-        let round = || async { self.recover_servers(&mut *controller.lock().await).await };
+        let round = || async { self.recover_servers(&mut *controller.lock().await).await.map(drop) };
         heartbeat::every("compute recovery", INTERVAL, stop, round).await;
     }
 
-    pub(crate) async fn recover_servers(&self, controller: &mut Controller) -> Result<()> {
+    /// Returns the number of servers that were awaiting recovery.
+    pub(crate) async fn recover_servers(&self, controller: &mut Controller) -> Result<usize> {
         let hosts = Select::<Service>::new().equal("role", Role::Compute);
         let mut hosts = hosts.all(&mut *self.db.read().await?).await?;
         self.expire_lost(&mut hosts).await?;
         let mut servers = waiting(&mut *self.db.read().await?, &hosts).await?;
-        metrics::gauge!("kodiak_compute_servers_awaiting_recovery").set(servers.len() as f64);
+        let restarting = restarts::waiting(&mut *self.db.read().await?).await?;
+        let all: HashSet<&ServerId> = servers.iter().chain(&restarting).map(|server| &server.id).collect();
+        let awaiting = all.len();
+        metrics::gauge!("kodiak_compute_servers_awaiting_recovery").set(awaiting as f64);
         if !controller.may_act(&hosts) {
             // The grace is for hosts that may yet reconnect.
             let lost: Vec<&String> = hosts.iter().filter(|it| self.is_lost(it)).map(|it| &it.host).collect();
@@ -148,10 +153,31 @@ impl Compute {
                 Err(error) => {
                     tracing::warn!(server = %server.id, %error, "cannot recover a server; will retry");
                     controller.refused.insert(server.id.clone(), Instant::now());
+                    if let Error::Invalid(reason) | Error::Conflict(reason) = error {
+                        found(self.record_refusal(&server.id, &reason).await)?;
+                    }
                 }
             }
         }
-        Ok(())
+        self.repeat_restarts(&restarting, &hosts).await;
+        Ok(awaiting)
+    }
+
+    /// Shows why a server stays on a host that is down. Its state does not change, because its guest may still run.
+    async fn record_refusal(&self, id: &ServerId, reason: &str) -> Result<()> {
+        let mut edit = self.edit(id).await?;
+        let server = &mut edit.server;
+        let Some(host) = &server.host else { return Ok(()) };
+        let message = format!("Host {host} is down, and the server cannot move to another. {reason}");
+        let is_known = server.details.fault.as_ref().is_some_and(|fault| fault.failure.message == message);
+        let has_own_reason = server.vm_state == VmState::Error || server.task_state.is_some();
+        if is_known || has_own_reason || is_up(&mut edit.db, host).await? {
+            return Ok(());
+        }
+        server.details.fault = Some(Fault { failure: Failure { code: 503, message }, at: Timestamp::now() });
+        // A host that returns then reports a difference, which removes the fault.
+        server.power_state = PowerState::Unknown;
+        edit.save().await.map(drop)
     }
 
     /// Does not wait for `host_timeout`. The cancelled job never runs again, and its result is ignored.
@@ -211,6 +237,9 @@ impl Compute {
             }
         };
         edit.server.details.recovery = Some(next);
+        if edit.server.vm_state != VmState::Error {
+            edit.server.details.fault = None;
+        }
         edit.begin(actor, verb, steps).await?;
         tracing::warn!(server = %id, host, "recovering a server after its host or guest failed");
         Ok(true)

@@ -158,6 +158,7 @@ impl Relocation {
 
 fn unplace(server: &mut Server) {
     let details = &mut server.details.0;
+    details.restart = None;
     (details.moving, details.resize, details.rescue, details.recovery, details.resume) =
         (None, None, None, None, None);
     (details.placement.host, details.placement.zone) = (None, None);

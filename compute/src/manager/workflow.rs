@@ -13,9 +13,10 @@ use crate::conductor::{self, Conduct};
 use crate::model::ActionId;
 use crate::model::action::{Action, Actor, Failure, Progress, Ticket};
 use crate::model::guest::{Capability, Command, Inventory};
-use crate::model::migration::MigrationStatus;
+use crate::model::migration::{Handover, MigrationStatus};
 use crate::model::plan::{self, Change, Step};
 use crate::model::recovery::Recovery;
+use crate::model::restart::Restart;
 use crate::model::server::Server;
 use crate::model::state::{TaskState, Transition, Verb, VmState};
 use crate::scheduler::{self, Schedule};
@@ -57,6 +58,9 @@ pub fn admit(server: &Server, verb: Verb) -> Result<Transition> {
         )));
     }
     let mut state = server.state();
+    if Restart::yields_to(server, verb) {
+        state.task = None;
+    }
     // If the target has lost the disks, a revert is the way back to the source's copy.
     if verb == Verb::RevertResize && has_interrupted_resize(server) && server.has_switched() {
         state.vm = VmState::Resized;
@@ -148,16 +152,14 @@ pub async fn begin(
     // An error can interrupt a resize. The way out of the error keeps the flavor and disks that the guest has.
     if has_interrupted_resize(server)
         && transition.task.is_some()
-        && !matches!(verb, Verb::Delete | Verb::RevertResize)
+        && !matches!(verb, Verb::Delete | Verb::RevertResize | Verb::Recover)
     {
         steps = plan::keep_current_disks(server, verb, steps);
     }
     steps.extend(transition.end.map(|state| Step::Apply(Change::State(state))));
     let mut pending = store::actions::pending(db, &server.id).await?;
     for action in &mut pending {
-        if verb == Verb::Delete
-            || (verb == Verb::HardReboot && action.task_state == Some(TaskState::Rebooting))
-        {
+        if overtakes(verb, action, server) {
             abandon(db, queue, action).await?;
         }
     }
@@ -166,6 +168,8 @@ pub async fn begin(
     }
     if transition.task.is_none() {
         Recovery::outlast_next_action(server);
+    } else if verb != Verb::Recover {
+        server.details.restart = None;
     }
     server.details.actions += 1;
     let now = Timestamp::now();
@@ -200,6 +204,15 @@ pub async fn begin(
     drive(db, queue, server, pending).await.map(|()| id)
 }
 
+fn overtakes(verb: Verb, action: &Action, server: &Server) -> bool {
+    match action.task_state {
+        _ if verb == Verb::Delete => true,
+        Some(TaskState::Rebooting) => verb == Verb::HardReboot,
+        Some(TaskState::PoweringOn) => Restart::yields_to(server, verb),
+        _ => false,
+    }
+}
+
 /// Makes way for a later action. A waiting action ends, and a running one rolls back after its current job.
 async fn abandon(db: &mut Write, queue: &Queue, action: &mut Action) -> Result<()> {
     action.progress.abandoned = true;
@@ -214,7 +227,7 @@ async fn abandon(db: &mut Write, queue: &Queue, action: &mut Action) -> Result<(
 }
 
 fn abandoned() -> Failure {
-    Failure { code: 409, message: "The action was overtaken by a delete or a hard reboot.".into() }
+    Failure { code: 409, message: "The action was overtaken by a later one, such as a delete.".into() }
 }
 
 fn roll_back(action: &mut Action, failure: Failure) {
@@ -242,9 +255,28 @@ pub async fn resume(db: &mut Write, queue: &Queue, ticket: &Ticket, outcome: Out
             action.progress.tolerated.get_or_insert(failure);
             prepend(action, otherwise);
         }
-        (Err(failure), step) => fail(action, failure, step.is_on_host() || server.details.moving.is_some()),
+        (Err(failure), step) if has_lost_first_host(&server, action, &failure) => {
+            tracing::warn!(server = %server.id, host = server.host, "scheduling a server again: its host is down");
+            // The lost host may have started the guest.
+            server.require_handover(Handover::Fence);
+            prepend(action, plan::reschedule(step));
+        }
+        (Err(failure), step) => {
+            if !action.progress.abandoned {
+                Restart::follow(&mut server, action.task_state, &failure);
+            }
+            fail(action, failure, step.is_on_host() || server.details.moving.is_some());
+        }
     }
     drive(db, queue, &mut server, pending).await
+}
+
+/// Whether a build or an unshelve has failed because its host is down. The server has no data there yet.
+fn has_lost_first_host(server: &Server, action: &Action, failure: &Failure) -> bool {
+    matches!(action.task_state, Some(TaskState::Spawning | TaskState::Unshelving))
+        && action.failure.is_none()
+        && !action.progress.abandoned
+        && server.host.as_ref().is_some_and(|host| *failure == Failure::host_is_down(host))
 }
 
 fn prepend(action: &mut Action, steps: Vec<Step>) {
@@ -346,16 +378,22 @@ fn enqueue(
     step: &Step,
 ) -> Result<Option<String>> {
     let ticket = Ticket { server: server.id.clone(), action: action.id.clone(), job: action.progress.jobs };
+    let restart =
+        server.details.restart.as_ref().filter(|_| action.task_state == Some(TaskState::PoweringOn));
+    let retries_until = restart.map(Restart::retries_until);
     let (host, command) = match step {
         Step::Schedule => return queue.cast(db, scheduler::TOPIC, &Schedule { ticket }).map(Some),
         Step::Conductor(work) => {
-            return queue.cast(db, conductor::TOPIC, &Conduct::new(ticket, work.clone())).map(Some);
+            return queue
+                .cast(db, conductor::TOPIC, &Conduct::new(ticket, work.clone(), retries_until))
+                .map(Some);
         }
         Step::Guest(command) => (server.host.as_deref(), command),
         Step::OtherHost(command) => (server.second_host(), command),
         _ => return Err(Error::internal("a step that is not a job was tried")),
     };
-    let job = RunCommand::new(ticket, server, command).during(action.task_state, server);
+    let mut job = RunCommand::new(ticket, server, command).during(action.task_state, server);
+    job.retries_until = retries_until;
     host.map(|host| queue.cast(db, &agent::topic(host), &job)).transpose()
 }
 

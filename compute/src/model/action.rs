@@ -65,6 +65,23 @@ impl Failure {
         Failure { code: 500, message: message.into() }
     }
 
+    /// The result of a command for a host that is lost.
+    pub fn host_is_down(host: &str) -> Failure {
+        let message = format!("Host {host} is down. Start it again, or evacuate the server.");
+        Failure { code: StatusCode::SERVICE_UNAVAILABLE.as_u16(), message }
+    }
+
+    /// Like [`Failure::unless_transient`], but no error is transient after `retries_until`.
+    pub fn unless_retried(error: Error, retries_until: Option<Timestamp>) -> Result<Failure, Error> {
+        match Failure::unless_transient(error) {
+            Err(error) if retries_until.is_some_and(|end| Timestamp::now() > end) => {
+                tracing::warn!(?error, "giving up on a step");
+                Ok(Failure { code: error.status().as_u16(), message: error.to_string() })
+            }
+            result => result,
+        }
+    }
+
     /// Separates errors that a retry can fix, which stay errors, from refusals.
     pub fn unless_transient(error: Error) -> Result<Failure, Error> {
         match error {

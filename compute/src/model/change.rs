@@ -8,6 +8,7 @@ use super::devices::{BoundPort, VolumeConnection, VolumeMapping};
 use super::guest::{BaseImage, ImageId, PowerState, VolumeId};
 use super::migration::Handover;
 use super::requirements::needs_config_drive;
+use super::restart::Restart;
 use super::server::{Fault, Server};
 use super::state::VmState;
 use super::{AttachmentId, DeviceId, Metadata, hardware};
@@ -165,7 +166,11 @@ fn enter(server: &mut Server, state: VmState, failure: Option<&Failure>) {
     let now = Timestamp::now();
     server.vm_state = state;
     let failure = failure.filter(|_| state == VmState::Error);
-    server.details.fault = failure.map(|failure| Fault { failure: failure.clone(), at: now });
+    if failure.is_none() {
+        server.details.restart = None;
+    }
+    let explain = if server.details.restart.is_some() { Restart::explain } else { Failure::clone };
+    server.details.fault = failure.map(|failure| Fault { failure: explain(failure), at: now });
     if state == VmState::Deleted {
         (server.host, server.terminated_at) = (None, Some(now));
         let details = &mut server.details;

@@ -231,7 +231,7 @@ impl Server {
         self.details.resize = resize;
     }
 
-    pub(super) fn require_handover(&mut self, handover: Handover) {
+    pub fn require_handover(&mut self, handover: Handover) {
         let details = &mut self.details.0;
         let has_ports = details.nics.iter().any(|nic| nic.port.is_some());
         if has_ports || details.volumes.iter().any(|mapping| mapping.connection.is_some()) {

@@ -17,6 +17,7 @@ pub mod plan;
 pub mod project;
 pub mod recovery;
 pub mod requirements;
+pub mod restart;
 pub mod restore_point;
 pub mod server;
 pub mod stale;

@@ -197,9 +197,15 @@ pub fn reboot(server: &Server, hard: bool) -> Vec<Step> {
     [vec![OnFailure(vec![ERROR]), stop, Apply(Change::Rescue(None))], power_on(server)].concat()
 }
 
-pub fn recover(server: &Server) -> Vec<Step> {
-    let pause = (server.vm_state == VmState::Paused).then_some(Guest(Command::Pause));
-    [vec![OnFailure(vec![ERROR])], start(), Vec::from_iter(pause)].concat()
+/// Starts a guest that was lost, and returns its server to `state`.
+pub fn recover(state: VmState) -> Vec<Step> {
+    let pause = (state == VmState::Paused).then_some(Guest(Command::Pause));
+    [vec![OnFailure(vec![ERROR])], start(), Vec::from_iter(pause), vec![Apply(Change::State(state))]].concat()
+}
+
+/// Repeats the `failed` step of a build or an unshelve on another host, which may have the remains of an earlier placement.
+pub fn reschedule(failed: Step) -> Vec<Step> {
+    vec![Apply(Change::Unplaced), Step::Schedule, Guest(Command::Destroy), Conductor(Work::HandOver), failed]
 }
 
 pub(super) fn connect(mapping: &VolumeMapping) -> Vec<Step> {

@@ -18,6 +18,7 @@ use super::host::{Claim, Resources};
 use super::migration::{Handover, Move};
 use super::project::PublicKey;
 use super::recovery::Recovery;
+use super::restart::Restart;
 use super::state::{State, Status, TaskState, VmState};
 use super::{DeviceId, FlavorId, GIB, GroupId, MIB, Metadata, bytes, gibibytes, instance_data};
 
@@ -136,6 +137,8 @@ pub struct Details {
     pub out_of_space_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart: Option<Restart>,
     #[serde(default, rename = "resume_after_restore", skip_serializing_if = "Option::is_none")]
     pub resume: Option<Resume>,
     /// The number of the newest action.
@@ -175,7 +178,7 @@ pub struct Lock {
     pub reason: Option<String>,
 }
 
-/// Why a server is in the error state.
+/// Why a server is in the error state, or cannot leave a host that is down.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fault {
     pub failure: Failure,
@@ -222,6 +225,7 @@ impl Details {
             fault: None,
             out_of_space_since: None,
             recovery: None,
+            restart: None,
             resume: None,
             actions: 0,
         }

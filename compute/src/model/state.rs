@@ -221,7 +221,7 @@ impl State {
             (Verb::Backup | Verb::ScheduledBackup, Active | Stopped | Paused | Suspended) => {
                 (Some(Task::BackingUp), None)
             }
-            (Verb::Recover, Active | Paused | Rescued | Resized) => (Some(Task::PoweringOn), None),
+            (Verb::Recover, Active | Paused | Rescued | Resized | Error) => (Some(Task::PoweringOn), None),
             (Verb::AttachVolume | Verb::DetachVolume, Active | Stopped | Paused | Resized | Shelved)
             | (Verb::AttachPort | Verb::DetachPort, Active | Stopped | Paused)
             | (Verb::Lock | Verb::Unlock | Verb::ExtendVolume, _) => (None, None),

@@ -163,6 +163,15 @@ impl Cloud {
         until(async || self.host(name).await.map(|it| it.host.connected), |it| *it != Some(true)).await;
     }
 
+    /// Restarts a joined host's machine, which loses its guests.
+    pub async fn reboot_host(&self, name: &str) {
+        self.stop_host(name).await;
+        let client = self.fleet.clients.lock()[name].clone();
+        let agent = HostAgent::open(self.host_settings(name), client).unwrap();
+        self.fleet.agents.lock().insert(name.into(), agent);
+        self.start_host(name).await;
+    }
+
     /// Opens tunnels as a joined host, whether or not its agent runs.
     pub fn dial(&self, name: &str) -> Arc<dyn Dial> {
         Arc::new(self.fleet.clients.lock()[name].clone())

@@ -13,6 +13,7 @@ mod move_faults;
 mod moves;
 mod recovery;
 mod requests;
+mod restarts;
 mod roles;
 mod round_trips;
 mod servers;

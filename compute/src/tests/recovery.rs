@@ -16,33 +16,33 @@ use crate::manager::recovery::Controller;
 use crate::model::state::VmState::{self, Active, Stopped};
 use crate::{Settings, store};
 
-fn marked(value: &str) -> Value {
+pub fn marked(value: &str) -> Value {
     json!({ "metadata": { "HA_Enabled": value } })
 }
 
 /// Stops the agent, and ages its last heartbeat.
-async fn lose(cloud: &Cloud, host: &str) {
+pub async fn lose(cloud: &Cloud, host: &str) {
     cloud.stop_host(host).await;
     age(cloud, host).await;
 }
 
-async fn age(cloud: &Cloud, host: &str) {
+pub async fn age(cloud: &Cloud, host: &str) {
     let mut db = cloud.compute.db.write().await.unwrap();
     store::hosts::disconnect(&mut db, host).await.unwrap();
     db.commit().await.unwrap();
 }
 
-fn ready() -> Controller {
+pub fn ready() -> Controller {
     let mut controller = Controller::new();
     controller.not_before = Instant::now();
     controller
 }
 
-async fn round(cloud: &Cloud) {
+pub async fn round(cloud: &Cloud) {
     cloud.compute.recover_servers(&mut ready()).await.unwrap();
 }
 
-async fn check(cloud: &Cloud, id: &str, state: VmState, host: &str) {
+pub async fn check(cloud: &Cloud, id: &str, state: VmState, host: &str) {
     let server = cloud.settled(id).await;
     assert_eq!((server.vm_state, server.host.as_deref()), (state, Some(host)), "{:?}", server.details.fault);
 }

@@ -203,7 +203,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "Highly available servers await recovery. Check the hosts and their capacity."
+          summary: "Servers await recovery. Read their faults, and check the hosts and their capacity."
 
       # All nodes report the same queue.
       - alert: KodiakJobsFailed

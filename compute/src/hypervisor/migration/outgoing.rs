@@ -89,6 +89,8 @@ impl Operation<'_> {
             Ok(peer) => return self.hand_over(peer).await,
             Err(error) => error,
         };
+        // The steps below can fail too, and their error would replace this one.
+        tracing::warn!(server = %id, migration, target, ?error, "an attempt at a live migration failed");
         hypervisor.settle_migration(&self.libvirt, id).await?;
         if hypervisor.has_left(id) {
             return Ok(());
