@@ -50,6 +50,7 @@ pub use agent::HostAgent;
 pub use api::action_rules;
 pub use conductor::images::ImageManifests;
 pub use hypervisor::{Driver, HypervisorSettings, probe_guest};
+pub use manager::availability::{Availability, NeededHost, ServerProblem, availability};
 pub use manager::drain::{DrainEvent, DrainOptions, DrainReport, Remaining, drain_host};
 pub use manager::restore::Relocation;
 pub use manager::risks::{Risks, risks};

@@ -31,6 +31,6 @@ pub use keys::Key;
 pub use networks::NetworkChoice;
 pub use protection::{Protection, RestorePoint, ServerDisk, Survives};
 pub use root_disk::RootDisk;
-pub use servers::{Flavor, Launch, Prepared, Server};
+pub use servers::{Flavor, Launch, Prepared, Server, is_host_down};
 pub use ssh::Login;
 pub use volumes::Volume;

@@ -29,6 +29,8 @@ pub struct Protection {
     pub survives: Survives,
     /// Whether it restarts when its host fails.
     pub highly_available: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    can_fail_over: Option<bool>,
     /// How many backups it keeps, as in `daily=7`.
     pub backup_schedule: Option<String>,
     /// The time of its newest backup, in ISO 8601 and UTC.
@@ -38,6 +40,13 @@ pub struct Protection {
     /// Settings that will not work as expected, such as a misspelt key or a schedule that exceeds the quota.
     #[serde(default)]
     pub warnings: Vec<String>,
+}
+
+impl Protection {
+    /// Whether it is highly available, but would stay down with its host.
+    pub fn lacks_spare_host(&self) -> bool {
+        self.can_fail_over == Some(false)
+    }
 }
 
 /// A local disk or a volume of a server.

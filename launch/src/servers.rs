@@ -136,6 +136,7 @@ pub struct Server {
     pub(crate) metadata: BTreeMap<String, String>,
     #[serde(default)]
     fault: Value,
+    host_status: Option<String>,
     #[serde(rename = "OS-EXT-STS:task_state")]
     task_state: Option<String>,
     #[serde(default)]
@@ -146,7 +147,23 @@ pub struct Server {
     pub(crate) volumes: Vec<Named>,
 }
 
+/// Whether a server's host is down, by the `host_status` and the code of the `fault` that the API shows.
+#[doc(hidden)]
+pub fn is_host_down(status: &str, host_status: Option<&str>, fault_code: Option<u64>) -> bool {
+    match host_status {
+        Some("UNKNOWN" | "DOWN") => true,
+        // A disabled host has this status, whether it is up or down.
+        Some("MAINTENANCE") => status == "ACTIVE" && fault_code == Some(503),
+        _ => false,
+    }
+}
+
 impl Server {
+    /// Whether its host is down. Its status is then the last one that the host reported.
+    pub fn is_host_down(&self) -> bool {
+        is_host_down(&self.status, self.host_status.as_deref(), self.fault["code"].as_u64())
+    }
+
     /// The name that its flavor had when the server got it.
     pub fn flavor_name(&self) -> &str {
         self.flavor["original_name"].as_str().unwrap_or_default()

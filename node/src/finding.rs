@@ -73,6 +73,7 @@ codes! {
     DATABASE_BACKUP_FAILING = "database-backup-failing", Degraded;
     STANDBY_UNREADY = "standby-unready", Degraded;
     BACKEND_DOWN = "backend-down", Degraded;
+    HA_SERVER_DOWN = "ha-server-down", Degraded;
     SETTINGS_DIFFER = "settings-differ", Degraded;
     SETTINGS_NOT_APPLIED = "settings-not-applied", Degraded;
     ROLE_MISSING = "role-missing", Degraded;
@@ -95,6 +96,7 @@ codes! {
     LOCAL_SERVER_DISKS = "local-server-disks", Unprotected;
     DATABASE_UNPROTECTED = "database-unprotected", Unprotected;
     NO_FAILOVER = "no-failover", Unprotected;
+    NO_SPARE_HOST = "no-spare-host", Unprotected;
     RESTART_NEEDED = "restart-needed", Notice;
     OVERLOADED = "overloaded", Notice;
     SHARED_DISK = "shared-disk", Notice;

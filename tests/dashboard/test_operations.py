@@ -144,7 +144,7 @@ def two_hosts(tmp_path, new_node):
         token = json.loads(cloud.kodiak("host", "token", "hv1", "--json"))["token"]
         host.cli("host", "join", "--driver", "test", KODIAK_TOKEN=token)
         host.spawn("host", "run", "--data", host.folder)
-        wait_until("the host is up", lambda: '"up"' in cloud.kodiak("host", "list", "--json"))
+        wait_until("the host is up", lambda: re.search(r"^hv1 +up", cloud.kodiak("host", "list"), re.M))
         yield cloud
         host.cli("down")
         cloud.down()
@@ -201,3 +201,40 @@ def test_a_server_moves_and_a_host_is_drained(two_hosts, open_browser):
     ui.submit()
     expect(result).to_have_count(0)
     assert {it["status"] for it in cloud.admin.get("compute", "/os-hypervisors")["hypervisors"]} == {"enabled"}
+
+
+def test_a_server_on_a_dead_host_is_never_active(two_hosts, open_browser):
+    cloud = two_hosts
+    owner = cloud.member()
+    services = cloud.admin.get("compute", "/os-services", binary="nova-compute")["services"]
+
+    def set_service(host, **change):
+        [service] = [it for it in services if it["host"] == host]
+        cloud.admin.call("PUT", "compute", f"/os-services/{service['id']}", json=change)
+
+    set_service("local", status="disabled")
+    server = {"name": MARKUP, "imageRef": owner.image("base"), "flavorRef": "1", "networks": "none"}
+    server = owner.post("compute", "/servers", server=server | {"metadata": {"HA_Enabled": "True"}})["server"]["id"]
+    until(lambda: owner.get("compute", f"/servers/{server}")["server"]["status"] == "ACTIVE", "the server")
+    member = open_browser(cloud).log_in(owner)
+    member.goto(f"/servers/{server}")
+    expect(member.main.get_by_role("region", name="Protection")).to_contain_text("Enabled, but no spare host")
+
+    set_service("hv1", forced_down=True)
+    for path in "/", "/servers", f"/servers/{server}", f"/servers/{server}?tab=history":
+        member.goto(path)
+        expect(member.main.locator(".badge.bad", has_text="Host down").first).to_be_visible()
+        expect(member.main.get_by_text("Active", exact=True)).to_have_count(0)
+        expect(member.main).not_to_contain_text("hv1")
+    member.goto(f"/servers/{server}")
+    member.check("server-host-down")
+
+    ui = open_browser(cloud).log_in(cloud.admin)
+    ui.section("Hypervisors")
+    ui.follow("hv1")
+    expect(ui.main.locator("tbody tr")).to_contain_text(re.compile(r"Host down\s*hv1\s*Yes"))
+    ui.check("hypervisor-down")
+    ui.goto("/health")
+    expect(ui.main).to_contain_text("A highly available server is down")
+    expect(ui.main).to_contain_text("Its host hv1 is down. No valid host was found.")
+    ui.check("health-server-down")

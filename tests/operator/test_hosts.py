@@ -67,7 +67,7 @@ def test_a_host_joins_reconnects_is_removed_and_joins_again(control, new_node):
 
     control.cli("host", "remove", "hv1")
     wait_until("the host is refused", lambda: "has been revoked" in host.log_text())
-    assert hosts(control) == {}
+    assert [(name, it["state"], it["gateway"]) for name, it in hosts(control).items()] == [("local", "up", None)]
     host.cli("down")
     assert host.process.wait() == 0
 

@@ -1,5 +1,6 @@
 //! The running service: what it is made of, and how a server is changed.
 
+pub mod availability;
 pub mod backups;
 pub mod create;
 pub mod drain;

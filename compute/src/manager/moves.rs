@@ -43,7 +43,7 @@ fn host_of(server: &Server) -> Result<String> {
 }
 
 /// Refuses an evacuation that could not keep the old guest from a volume.
-fn check_fence(server: &Server, host: &str) -> Result<()> {
+pub(super) fn check_fence(server: &Server, host: &str) -> Result<()> {
     let mut shared = server.details.volumes.iter().filter(|mapping| mapping.has_shared_socket());
     let Some(volume) = shared.find_map(|mapping| mapping.volume.as_ref()) else { return Ok(()) };
     Err(Error::Conflict(format!(

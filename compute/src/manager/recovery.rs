@@ -60,7 +60,7 @@ impl Controller {
 }
 
 /// A silent host does not count if the operator has disabled it or forced it down.
-fn are_most_silent(hosts: &[Service]) -> bool {
+pub(super) fn are_most_silent(hosts: &[Service]) -> bool {
     let (silent, live): (Vec<_>, Vec<_>) =
         hosts.iter().partition(|host| Timestamp::now().since(host.updated_at) > SILENT);
     silent.iter().filter(|host| !host.disabled && !host.forced_down).count() > live.len()
@@ -83,12 +83,12 @@ async fn waiting(db: &mut Connection, hosts: &[Service]) -> Result<Vec<Server>> 
 }
 
 /// A deletion, or the rollback of a build, completes without the host after `host_timeout`.
-fn is_ending(server: &Server) -> bool {
+pub(super) fn is_ending(server: &Server) -> bool {
     server.task_state == Some(TaskState::Deleting)
         || matches!(server.vm_state, VmState::Building | VmState::Shelved)
 }
 
-fn marked() -> Select<Server> {
+pub(super) fn marked() -> Select<Server> {
     Select::new().and("deleted = 0 AND details LIKE ?", values![format!("%\"{HA_ENABLED}\"%")])
 }
 

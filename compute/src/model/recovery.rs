@@ -128,7 +128,7 @@ impl Recovery {
     }
 }
 
-fn stays_stopped(server: &Server) -> bool {
+pub fn stays_stopped(server: &Server) -> bool {
     match server.details.restart.as_ref().map_or(server.vm_state, |restart| restart.state) {
         // The disks of an unfinished rollback may be from different times.
         _ if server.details.volumes.iter().any(super::devices::VolumeMapping::is_held) => true,

@@ -132,6 +132,18 @@ impl Hosts {
         Ok(list.into_values().collect())
     }
 
+    /// Like [`Hosts::list`], with the hypervisors of control nodes. Those have no gateway and no certificate.
+    pub async fn list_all(&self) -> Result<Vec<HostSummary>> {
+        let mut list: BTreeMap<_, _> =
+            self.list().await?.into_iter().map(|it| (it.name.clone(), it)).collect();
+        let states = hosts::states(&mut *self.db.read().await?).await?;
+        for known in states.iter().filter(|known| known.service.node.is_some()) {
+            let state = if known.service.is_up() { HostStatus::Up } else { HostStatus::Down };
+            list.insert(known.host.name.clone(), HostSummary::new(&known.host.name, state, Some(known)));
+        }
+        Ok(list.into_values().collect())
+    }
+
     /// Revokes the host's certificate and token, and returns how many servers it still has. With servers it needs
     /// `force`, and then stays listed as a hypervisor that is down. Open connections can remain until
     /// [`Hosts::wait_until_disconnected`] succeeds.

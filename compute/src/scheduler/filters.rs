@@ -13,7 +13,7 @@ const AGGREGATE_SPEC: &str = "aggregate_instance_extra_specs:";
 const NAMED_HOSTS: usize = 5;
 
 /// What a server needs of its host.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Request {
     pub project: String,
     /// What the host must have free.
@@ -49,6 +49,23 @@ impl Request {
             Some(GroupPolicy::SoftAntiAffinity) => -1,
             _ => 0,
         }
+    }
+
+    /// Whether only the hosts of the group's members or of the `same_host` hint can pass.
+    pub fn is_confined(&self) -> bool {
+        let has_affinity = self.group.as_ref().is_some_and(|group| group.policy == GroupPolicy::Affinity);
+        !self.same_hosts.is_empty() || has_affinity && !self.member_hosts.is_empty()
+    }
+
+    /// Whether a host passes every filter. Those for free resources come last in the list, and reject most hosts.
+    pub fn passes(&self, state: &HostState) -> bool {
+        FILTERS.iter().rev().all(|filter| (filter.passes)(self, state))
+    }
+
+    /// Of the hosts that pass, the last with the highest weight is chosen.
+    pub fn weight(&self, state: &HostState) -> impl Ord + use<> {
+        let group = self.attraction() * self.members_on(&state.host.name);
+        (state.host.connected, group, state.free().memory_mib)
     }
 
     /// Whether a host is worth loading, judged by its name and aggregates alone. [`choose`] still decides.
@@ -164,11 +181,7 @@ pub fn choose<'a>(request: &Request, hosts: &'a [HostState]) -> Result<&'a HostS
             explanation += &format!(" The filter \"{}\" removed {}.", filter.name, names(&removed));
         }
     }
-    let weight = |state: &&HostState| {
-        let group = request.attraction() * request.members_on(&state.host.name);
-        (state.host.connected, group, state.free().memory_mib)
-    };
-    remaining.into_iter().max_by_key(weight).ok_or(explanation)
+    remaining.into_iter().max_by_key(|state| request.weight(state)).ok_or(explanation)
 }
 
 fn names(hosts: &[&HostState]) -> String {

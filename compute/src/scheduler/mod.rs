@@ -4,6 +4,7 @@
 //! cannot both take the last free space.
 
 mod filters;
+pub mod forecast;
 mod search;
 
 use std::time::Instant;
@@ -112,11 +113,9 @@ pub async fn find_host(db: &mut Write, server: &Server, wanted: &Move) -> Result
 async fn request(db: &mut Write, server: &Server, abandoned: Option<&str>) -> Result<Request> {
     let placement = &server.details.placement;
     let mut request = Request {
-        zone: placement.zone.clone(),
         same_hosts: store::servers::hosts_of(db, &server.project_id, &placement.same_host).await?,
         different_hosts: store::servers::hosts_of(db, &server.project_id, &placement.different_host).await?,
-        capabilities: Vec::from_iter((!server.details.volumes.is_empty()).then_some(Capability::Volumes)),
-        ..sized(server)
+        ..own_needs(server)
     };
     request.same_hosts.retain(|host| Some(host.as_str()) != abandoned);
     if let Some(group) = &server.group_id {
@@ -126,6 +125,15 @@ async fn request(db: &mut Write, server: &Server, abandoned: Option<&str>) -> Re
         request.group = ServerGroup::get(db, group).await?;
     }
     Ok(request)
+}
+
+/// The part of [`request`] that does not depend on other servers.
+fn own_needs(server: &Server) -> Request {
+    Request {
+        zone: server.details.placement.zone.clone(),
+        capabilities: Vec::from_iter((!server.details.volumes.is_empty()).then_some(Capability::Volumes)),
+        ..sized(server)
+    }
 }
 
 /// Checks that the server's host has room for the resize in its details. The caller saves it in the same transaction.

@@ -1,6 +1,7 @@
 //! Tests of the service through its API, with the real image, volume and network services and libvirt's test driver.
 
 mod authorization;
+mod availability;
 mod cloud;
 mod credentials;
 mod faults;

@@ -39,6 +39,7 @@ const LABELS: &[(&str, Text)] = &[
     ("Database", t("Database")),
     ("Routers", t("Routers")),
     ("Address", t("Address")),
+    ("Servers", t("Servers")),
     ("May fail", t("May fail")),
     ("Space", t("Space")),
     ("Repair", t("Repair")),

@@ -36,6 +36,8 @@ use crate::ui::{Badge, Cell, Code, Facts, Form, Html, Link, Notice, Page, Table,
 const LOG_LINES: u32 = 500;
 /// The metadata key that turns high availability on.
 const HIGHLY_AVAILABLE: &str = "HA_Enabled";
+/// A state for [`Badge::of`] that the API does not have.
+const HOST_DOWN: &str = "host-down";
 
 pub static SERVERS: Kind = Kind {
     slug: "servers",
@@ -127,6 +129,10 @@ pub struct Server {
     zone: Option<String>,
     #[serde(rename = "OS-EXT-SRV-ATTR:host")]
     pub host: Option<String>,
+    /// Only administrators get this, and they also get it for a server without a host.
+    #[serde(rename = "OS-EXT-SRV-ATTR:instance_name")]
+    domain: Option<String>,
+    host_status: Option<String>,
     fault: Option<Fault>,
     created: String,
 }
@@ -152,6 +158,7 @@ struct Group {
 
 #[derive(Deserialize)]
 struct Fault {
+    code: Option<u64>,
     message: String,
 }
 
@@ -166,6 +173,22 @@ impl Server {
             Some(volume) => Volume::get(cx, &volume).await?.image(),
             None => self.image(),
         })
+    }
+
+    /// The status, unless its host is down and cannot confirm it.
+    pub fn known_status(&self) -> &str {
+        if self.is_host_down() { HOST_DOWN } else { &self.status }
+    }
+
+    fn is_host_down(&self) -> bool {
+        let fault_code = self.fault.as_ref().and_then(|fault| fault.code);
+        kodiak_launch::is_host_down(&self.status, self.host_status.as_deref(), fault_code)
+    }
+
+    /// Earlier releases accepted the key on a server with a local root disk, where it has no effect.
+    fn is_highly_available(&self) -> bool {
+        let is_marked = self.metadata.get(HIGHLY_AVAILABLE).is_some_and(|it| it.eq_ignore_ascii_case("true"));
+        is_marked && self.image().is_none()
     }
 
     fn schedule(&self) -> Schedule {
@@ -188,28 +211,30 @@ impl From<Server> for View {
         let is_transitional = Badge::of(&server.status).tone == Tone::Busy;
         let shown = server
             .task
-            .as_ref()
-            .filter(|task| !is_transitional || *task == "deleting")
-            .unwrap_or(&server.status);
+            .as_deref()
+            .filter(|task| !is_transitional && !server.is_host_down() || *task == "deleting")
+            .unwrap_or(server.known_status());
         let addresses = |floating: bool| {
             let all = server.addresses.values().flatten();
             Cell::lines(all.filter(|it| (it.kind == "floating") == floating).map(|it| it.addr.clone()))
         };
         let groups: Vec<&str> = server.security_groups.iter().map(|group| group.name.as_str()).collect();
-        View::new(server.named.clone())
-            .status(shown)
+        let mut view = View::new(server.named.clone()).status(shown);
+        if server.domain.is_some() {
+            view = view.column(t("Host"), server.host.clone());
+        }
+        view.column(t("HA"), server.is_highly_available())
             .column(t("Private IP"), addresses(false))
             .column(t("Floating IP"), addresses(true))
             .column(t("Flavor"), server.flavor.original_name.clone())
             .column(t("Image"), image)
-            .column(t("Created"), Cell::time(server.created.clone()))
+            .fact(t("Created"), Cell::time(server.created.clone()))
             .fact(t("Error"), server.fault.as_ref().map(|fault| fault.message.clone()))
             .fact(t("vCPUs"), server.flavor.vcpus.to_string())
             .fact(t("Memory"), mebibytes(server.flavor.ram))
             .fact(t("Key pair"), Cell::reference(&KEYPAIRS, server.key_name.clone()))
             .fact(t("Security groups"), groups.join(", "))
             .fact(t("Zone"), server.zone.clone())
-            .fact(t("Host"), server.host.clone())
             .fact(t("Locked"), server.locked)
             .link(Link::new(t("Console"), SERVERS.href(&server.named.id) + "/console"))
             .only_if(is(&["VERIFY_RESIZE"]), &["confirm_resize", "revert_resize"])

@@ -153,7 +153,7 @@ impl Inventory {
                 ),
                 href: SERVERS.href(&server.named.id),
                 icon: SERVERS.icon,
-                tone: Badge::of(&server.status).tone,
+                tone: Badge::of(server.known_status()).tone,
                 rows: self.rows(&server.named.id, None),
                 x: 0,
                 y: 0,

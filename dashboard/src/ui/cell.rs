@@ -158,6 +158,7 @@ const STATES: &[(&[&str], Text, Tone)] = &[
     ),
     (&["powering-on", "unshelving"], t("Starting"), Tone::Busy),
     (&["powering-off"], t("Stopping"), Tone::Busy),
+    (&["host-down"], t("Host down"), Tone::Bad),
     (&["error", "killed", "failed"], t("Error"), Tone::Bad),
 ];
 

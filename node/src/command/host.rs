@@ -85,10 +85,10 @@ impl Command for Token {
     }
 }
 
-/// List the hosts that have joined or are invited.
+/// List the machines that run servers, and the hosts that are invited.
 #[derive(Args, Debug)]
 #[command(after_help = "Example: kodiak host list --data /srv/kodiak
-`openstack hypervisor list` also shows the hypervisors of control nodes.")]
+The hypervisor of a control node has no gateway.")]
 pub struct List {}
 
 impl Command for List {
@@ -102,7 +102,7 @@ impl Command for List {
 
     fn run(self, context: &Context) -> Result<Outcome> {
         let (hosts, unconfirmed) = with_hosts(context, &settings(context)?, async |hosts| {
-            Ok((hosts.list().await?, hosts.unconfirmed_removals().await?))
+            Ok((hosts.list_all().await?, hosts.unconfirmed_removals().await?))
         })?;
         for (name, gateways) in unconfirmed {
             let gateways = Vec::from_iter(gateways).join(", ");
@@ -111,7 +111,7 @@ impl Command for List {
             ));
         }
         if hosts.is_empty() {
-            say!("No host has joined. Invite one with `kodiak host token NAME`.");
+            say!("No machine runs servers. Invite a host with `kodiak host token NAME`.");
         } else {
             let width = hosts.iter().map(|host| host.name.len()).fold("NAME".len(), usize::max);
             say!("{:width$}  STATE    ENABLED  SERVERS  GATEWAY", "NAME");

@@ -9,6 +9,7 @@ use kodiak_volume::Volumes;
 use serde::{Deserialize, Serialize};
 
 use super::Facts;
+use super::failover::Servers;
 use crate::cleanup;
 use crate::config::settings::Settings;
 use crate::finding::{Code, Finding};
@@ -31,6 +32,8 @@ pub struct Cloud {
     /// The same on all nodes that share the database.
     shared: Vec<Finding>,
     own: Vec<Finding>,
+    /// `None` without the compute service, and up to release 0.4.0.
+    servers: Option<Servers>,
 }
 
 impl CloudSource {
@@ -88,6 +91,9 @@ impl CloudSource {
                 )));
             }
             cloud.add_schedules("server", &risks.stopped_schedules);
+
+            let availability = kodiak_compute::availability(&self.database).await?;
+            cloud.servers = Some(Servers::new(availability, settings.cluster.folder.is_some()));
         }
 
         for what in brake::held(&self.database).await?.iter().take(MAX_NAMED) {
@@ -163,6 +169,11 @@ pub fn findings(nodes: &BTreeMap<String, Facts>, is_any_down: bool) -> Vec<Findi
         ));
     }
     findings
+}
+
+/// The highly available servers, as the first node that could read them has found them.
+pub(super) fn servers(nodes: &BTreeMap<String, Facts>) -> Option<&Servers> {
+    nodes.values().find_map(|facts| facts.cloud.as_ref()?.as_ref().ok()?.servers.as_ref())
 }
 
 /// Whether one of the results of [`findings`] means that a single failed disk could lose data.

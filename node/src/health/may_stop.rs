@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::config::data;
 use crate::config::settings::Settings;
 use crate::health::gather_in_node;
-use crate::health::stop::{StopVerdict, may_stop};
+use crate::health::stop::{StopVerdict, may_stop_with_servers};
 
 /// The pause after an assessment is this multiple of its duration, within limits that keep responses timely.
 const PAUSE_FACTOR: u32 = 10;
@@ -40,7 +40,7 @@ impl StopCheck {
         let settings = settings.clone();
         let assess = move || -> Result<StopVerdict> {
             let (placement, nodes) = gather_in_node(&folder, &settings)?;
-            Ok(may_stop(&placement, &nodes, &settings.cluster.node))
+            may_stop_with_servers(&settings, &placement, &nodes, &settings.cluster.node)
         };
         StopCheck { assess: Arc::new(assess), last: Arc::default() }
     }

@@ -2,12 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use anyhow::Result;
 use kodiak_storage_api::{Mode, Placement, Protection};
 use serde::Serialize;
 
-use super::Node;
-use super::failover::Failover;
+use super::facts::Gathered;
+use super::failover::{Failover, has_working_database};
 use super::replicas::{Device, Inventory, Replicas, can_survey};
+use super::{Node, cloud};
+use crate::config::settings::Settings;
 use crate::local::Status;
 use crate::text::count;
 
@@ -151,4 +154,28 @@ pub fn may_stop(placement: &Placement, nodes: &[Node], name: &str) -> StopVerdic
         reasons.extend(nodes.iter().filter(|node| node.name != name).flat_map(causes));
     }
     StopVerdict { may_stop, reasons }
+}
+
+/// Like [`may_stop`], and also requires that the node's highly available servers could restart elsewhere. Blocks.
+pub(crate) fn may_stop_with_servers(
+    settings: &Settings,
+    placement: &Placement,
+    nodes: &[Node],
+    name: &str,
+) -> Result<StopVerdict> {
+    let verdict = may_stop(placement, nodes, name);
+    // Asking the nodes takes seconds if one hangs.
+    if !verdict.may_stop || !has_working_database(nodes) {
+        return Ok(verdict);
+    }
+
+    let facts = Gathered::from_nodes(settings, nodes)?.facts;
+    let failover = Failover::default().with_servers(cloud::servers(&facts));
+    let mut reasons: Vec<String> = failover.reasons_to_keep(name).collect();
+
+    let is_read = facts.values().any(|facts| matches!(facts.cloud, Some(Ok(_))));
+    if settings.compute.is_some() && !is_read {
+        reasons.push("Whether the highly available servers could restart on other hosts is unknown.".into());
+    }
+    Ok(StopVerdict { may_stop: reasons.is_empty(), reasons })
 }

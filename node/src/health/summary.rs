@@ -98,7 +98,7 @@ pub struct Summary {
     nodes: Count,
     devices: Count,
     policies: Vec<PolicyLayout>,
-    /// Also counts volumes, the disks of servers, the database, the routers and the shared address.
+    /// Also counts volumes, the disks of servers, the database, the routers, the shared address and highly available servers.
     may_fail: Margins,
     objects_may_fail: Margins,
     unavailable_partitions: usize,
@@ -179,7 +179,7 @@ impl Summary {
             checkpoint: reports()
                 .filter_map(|it| it.checkpoint.clone())
                 .max_by_key(|it| (it.ended, it.running_seconds)),
-            failover: Failover::of(nodes),
+            failover: Failover::of(nodes).with_servers(cloud::servers(&gathered.facts)),
             needs_recovery_kit: reminder.is_some(),
             findings: Vec::new(),
             advice: Vec::new(),

@@ -168,7 +168,7 @@ async fn detach(
 
 async fn addresses(compute: &Compute, call: &Call, id: &ServerId) -> Result<Addresses> {
     let server = call.server(compute, id).await?;
-    Ok(Surroundings::of(compute, call, std::slice::from_ref(&server)).await?.addresses(&server, false))
+    Ok(Surroundings::of(compute, std::slice::from_ref(&server)).await?.addresses(&server, false))
 }
 
 async fn list_addresses(

@@ -53,7 +53,7 @@ pub async fn brief(State(compute): State<Compute>, call: Call) -> Result<Respons
 
 pub async fn detailed(State(compute): State<Compute>, call: Call) -> Result<Response> {
     let page = page(&compute, &call).await?;
-    let around = Surroundings::of(&compute, &call, &page.items).await?;
+    let around = Surroundings::of(&compute, &page.items).await?;
     let views: Vec<_> = page.items.iter().map(|server| view(&call, server, &around, Purpose::List)).collect();
     call.list("servers", views, page.next)
 }

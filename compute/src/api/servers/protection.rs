@@ -12,6 +12,7 @@ use crate::Compute;
 use crate::api::call::Call;
 use crate::api::view::wrap;
 use crate::clients::volumes::{Protection, Survives};
+use crate::manager::availability::can_fail_over;
 use crate::manager::restore::NOTE;
 use crate::model::backup::SCHEDULE;
 use crate::model::devices::ROOT_DEVICE;
@@ -26,6 +27,9 @@ struct ProtectionView<'a> {
     survives: Survives,
     in_store: bool,
     highly_available: bool,
+    /// Whether it would restart on another host. Only a highly available server that should run has this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    can_fail_over: Option<bool>,
     backup_schedule: Option<&'a String>,
     last_backup_at: Option<String>,
     disks: Vec<DiskView<'a>>,
@@ -133,6 +137,7 @@ pub async fn show(State(compute): State<Compute>, call: Call, Path(id): Path<Ser
         survives: disks.iter().map(|disk| disk.protection.survives).min().unwrap_or_default(),
         in_store: !disks.is_empty() && disks.iter().all(|disk| disk.protection.in_store),
         highly_available: server.details.is_highly_available(),
+        can_fail_over: can_fail_over(&mut *compute.db.read().await?, &server).await?,
         backup_schedule: server.details.metadata.get(SCHEDULE).filter(|schedule| *schedule != "none"),
         last_backup_at,
         disks,

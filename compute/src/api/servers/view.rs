@@ -4,19 +4,24 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use kodiak_service::Result;
+use kodiak_service::call::of;
+use kodiak_service::db::Select;
 use serde::{Serialize, Serializer};
 
+use crate::Compute;
 use crate::api::call::Call;
 use crate::api::versions::*;
 use crate::api::view::{Link, seconds, time};
 use crate::clients::networks::{FloatingIp, Port, SecurityGroup};
 use crate::model::devices::{BoundPort, NicMapping, ROOT_DEVICE};
 use crate::model::guest::{PortId, PowerState, ServerId, VolumeId};
-use crate::model::host::HostState;
+use crate::model::host::{Role, Service};
 use crate::model::server::Server;
 use crate::model::state::{Status, TaskState, VmState};
 use crate::model::{GroupId, Metadata};
-use crate::{Compute, store};
+
+/// Nova's rule for users who may learn that a host does not respond, and nothing else about it.
+const SHOW_UNKNOWN_HOST: &str = "os_compute_api:servers:show:host_status:unknown-only";
 
 /// The response that a view is for. Old microversions show less after a change.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,6 +68,7 @@ view! {
         user_data: &'a Option<String>,
         #[serde(rename = "OS-EXT-SRV-ATTR:hostname")]
         hostname: &'a str,
+        host_status: &'static str,
         #[serde(flatten)]
         extended: ExtendedView<'a>,
         #[serde(flatten)]
@@ -102,7 +108,6 @@ view! {
         #[serde(rename = "OS-EXT-SRV-ATTR:instance_name")]
         domain: &'a ServerId,
     } optional {
-        host_status: &'static str,
         #[serde(flatten)]
         launch: LaunchView<'a>,
     }
@@ -217,7 +222,8 @@ pub struct Surroundings {
     ports: Option<HashMap<PortId, Port>>,
     floating_ips: Vec<FloatingIp>,
     group_names: HashMap<String, String>,
-    hosts: Vec<HostState>,
+    /// The compute services, by host.
+    hosts: HashMap<String, Service>,
 }
 
 fn bound_ports(server: &Server) -> impl Iterator<Item = &BoundPort> {
@@ -225,15 +231,17 @@ fn bound_ports(server: &Server) -> impl Iterator<Item = &BoundPort> {
 }
 
 impl Surroundings {
-    pub async fn of(compute: &Compute, call: &Call, servers: &[Server]) -> Result<Surroundings> {
+    pub async fn of(compute: &Compute, servers: &[Server]) -> Result<Surroundings> {
         let mut surroundings = Surroundings::with_ports(compute, servers).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "showing the stored addresses of servers");
             Surroundings::default()
         });
-        if call.has(HOST_STATUS) && call.is_admin() {
-            let names: BTreeSet<&str> = servers.iter().filter_map(|server| server.host.as_deref()).collect();
-            let mut db = compute.db.read().await?;
-            surroundings.hosts = store::hosts::states_of(&mut db, &Vec::from_iter(names), &[]).await?;
+        let names: BTreeSet<&str> = servers.iter().filter_map(|server| server.host.as_deref()).collect();
+        if !names.is_empty() {
+            let services = Select::<Service>::new().equal("role", Role::Compute).one_of("host", names);
+            let services = services.all(&mut *compute.db.read().await?).await?;
+            surroundings.hosts =
+                services.into_iter().map(|service| (service.host.clone(), service)).collect();
         }
         Ok(surroundings)
     }
@@ -305,19 +313,27 @@ impl Surroundings {
             .collect()
     }
 
-    fn host_status(&self, server: &Server) -> &'static str {
-        match self
-            .hosts
-            .iter()
-            .find(|state| Some(&state.host.name) == server.host.as_ref())
-            .map(|it| &it.service)
-        {
+    fn host(&self, server: &Server) -> Option<&Service> {
+        self.hosts.get(server.host.as_ref()?)
+    }
+
+    /// The server's host, if it is down and the caller may know that.
+    fn down_host(&self, call: &Call, server: &Server) -> Option<&Service> {
+        let may_know = || call.is_admin() || call.context.passes(SHOW_UNKNOWN_HOST, &of(&server.project_id));
+        self.host(server).filter(|service| !service.is_up() && may_know())
+    }
+
+    fn host_status(&self, call: &Call, server: &Server) -> Option<&'static str> {
+        if !call.is_admin() {
+            return self.down_host(call, server).map(|_| "UNKNOWN");
+        }
+        Some(match self.host(server) {
             None => "",
             Some(service) if service.forced_down => "DOWN",
             Some(service) if service.disabled => "MAINTENANCE",
             Some(service) if service.is_up() => "UP",
             Some(_) => "UNKNOWN",
-        }
+        })
     }
 }
 
@@ -351,7 +367,7 @@ pub async fn one<'a>(
     server: &'a Server,
     purpose: Purpose,
 ) -> Result<ServerView<'a>> {
-    Ok(view(call, server, &Surroundings::of(compute, call, std::slice::from_ref(server)).await?, purpose))
+    Ok(view(call, server, &Surroundings::of(compute, std::slice::from_ref(server)).await?, purpose))
 }
 
 pub fn view<'a>(call: &Call, server: &'a Server, around: &Surroundings, purpose: Purpose) -> ServerView<'a> {
@@ -381,7 +397,7 @@ pub fn view<'a>(call: &Call, server: &'a Server, around: &Surroundings, purpose:
         links: call.links("servers", &server.id),
         progress: matches!(server.vm_state, VmState::Active | VmState::Building | VmState::Resized)
             .then_some(0),
-        fault: fault(server),
+        fault: fault(server, around.down_host(call, server)),
         key_name: (is_whole || (is_rebuild && call.has(REBUILD_KEY))).then_some(&server.key_name),
         locked: call.since(LOCKED_FIELD, server.locked),
         locked_reason: call.since(LOCK_REASON, details.lock.as_ref().and_then(|lock| lock.reason.as_deref())),
@@ -394,8 +410,9 @@ pub fn view<'a>(call: &Call, server: &'a Server, around: &Surroundings, purpose:
         pinned_availability_zone: call.since(PINNED_ZONE, &details.placement.zone),
         user_data: call.since(NO_PERSONALITY, &details.user_data).filter(|_| is_rebuild),
         hostname: shows_hostname.then_some(&server.hostname),
+        host_status: around.host_status(call, server).filter(|_| is_whole && call.has(HOST_STATUS)),
         extended: is_whole.then(|| extended(call, server, around)),
-        placement: (is_whole && is_admin).then(|| placement(call, server, around, is_rebuild)),
+        placement: (is_whole && is_admin).then(|| placement(call, server, is_rebuild)),
     }
 }
 
@@ -415,11 +432,17 @@ fn flavor<'a>(call: &Call, server: &'a Server) -> FlavorView<'a> {
     }
 }
 
-/// Why the server is in `ERROR`, or why its guest has paused by itself.
-fn fault(server: &Server) -> Option<FaultView<'_>> {
+/// Why the server is in `ERROR`, or why its guest may not run although its status says so.
+fn fault<'a>(server: &'a Server, down_host: Option<&Service>) -> Option<FaultView<'a>> {
     if let Some(fault) = &server.details.fault {
         let failure = &fault.failure;
         return Some(FaultView { code: failure.code, message: &failure.message, created: seconds(fault.at) });
+    }
+
+    // Nova keeps the last known status, and its `host_status` hides that a disabled host is down.
+    if let Some(host) = down_host {
+        let message = "The server's host is down, so its guest may not be running.";
+        return Some(FaultView { code: 503, message, created: seconds(host.updated_at) });
     }
 
     let since = server.details.out_of_space_since.filter(|_| server.power_state == PowerState::Paused)?;
@@ -446,12 +469,7 @@ fn extended<'a>(call: &Call, server: &'a Server, around: &Surroundings) -> Exten
     }
 }
 
-fn placement<'a>(
-    call: &Call,
-    server: &'a Server,
-    around: &Surroundings,
-    is_rebuild: bool,
-) -> PlacementView<'a> {
+fn placement<'a>(call: &Call, server: &'a Server, is_rebuild: bool) -> PlacementView<'a> {
     let launch = LaunchView {
         reservation_id: &server.reservation_id,
         launch_index: server.launch_index,
@@ -464,7 +482,6 @@ fn placement<'a>(
         host: &server.host,
         hypervisor: &server.host,
         domain: &server.id,
-        host_status: call.since(HOST_STATUS, around.host_status(server)),
         launch: call.since(EXTENDED_ATTRIBUTES, launch),
     }
 }

@@ -1,6 +1,6 @@
 //! A server's disks: where they are, what they survive, and which are deleted with it.
 
-use kodiak_launch::{Protection, ServerDisk};
+use kodiak_launch::{Protection, ServerDisk, Survives};
 use serde_json::json;
 
 use super::{HIGHLY_AVAILABLE, SERVERS, Server};
@@ -67,10 +67,19 @@ pub async fn protection_card(cx: &Context, server: &Server) -> Option<Html> {
         Ok(protection) => protection?,
         Err(error) => return Some(Html::of(&Facts::failed(t("Protection"), &error))),
     };
-    let availability = if protection.highly_available { "enabled" } else { "disabled" };
+    let availability = match protection.highly_available {
+        true if protection.lacks_spare_host() => Badge::new(t("Enabled, but no spare host"), Tone::Warning),
+        true => Badge::of("enabled"),
+        false => Badge::of("disabled"),
+    };
+    // The server itself may stay down.
+    let durability = match protection.survives {
+        Survives::Node => Cell::Badge(Badge::new(t("Data survives a node failure"), Tone::Good)),
+        survives => survives.into(),
+    };
     let facts = [
-        (t("Durability"), Cell::from(protection.survives)),
-        (t("High availability"), Cell::Badge(Badge::of(availability))),
+        (t("Durability"), durability),
+        (t("High availability"), Cell::Badge(availability)),
         (t("Last backup"), last_backup(protection.last_backup_at)),
         (t("Backup schedule"), server.schedule().into()),
     ];

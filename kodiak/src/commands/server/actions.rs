@@ -40,6 +40,8 @@ impl Selected<'_> {
     /// A guest can power itself off right after its start, and another user can act on it.
     fn expect_status(&self, wanted: &str) -> Result<()> {
         let status = &self.server.status;
+        let is_unknown = wanted == RUNNING && self.server.is_host_down();
+        ensure!(!is_unknown, "the host of {} is down: see `kodiak server show`", self.name());
         ensure!(status == wanted, "{} is {status} instead of {wanted}: see `kodiak server log`", self.name());
         Ok(())
     }

@@ -76,6 +76,7 @@ pub fn summary(server: &Server) -> Value {
         "id": server.id,
         "name": server.name,
         "status": server.status,
+        "host_down": server.is_host_down(),
         "task": server.task(),
         "fault": server.fault(),
         "flavor": server.flavor_name(),
@@ -109,7 +110,29 @@ pub fn minute(time: &str) -> String {
 }
 
 fn status(server: &Server) -> String {
-    server.task().map_or(server.status.clone(), |task| format!("{} ({task})", server.status))
+    let status = &server.status;
+    match (server.is_host_down(), server.task()) {
+        (true, _) if status == "ACTIVE" => "UNKNOWN (host down)".into(),
+        (true, _) => format!("{status} (host down)"),
+        (false, Some(task)) => format!("{status} ({task})"),
+        (false, None) => status.clone(),
+    }
+}
+
+/// Says that only the data survives, because the server itself may stay down.
+fn durability(protection: &Protection) -> &'static str {
+    match protection.survives {
+        Survives::Node => "data survives a node failure",
+        survives => survival(survives),
+    }
+}
+
+fn availability(protection: &Protection) -> &'static str {
+    match protection.highly_available {
+        true if protection.lacks_spare_host() => "yes, but no other host can take it",
+        true => "yes",
+        false => "no",
+    }
 }
 
 fn facts(server: &Server, protection: &Protection) -> String {
@@ -119,8 +142,8 @@ fn facts(server: &Server, protection: &Protection) -> String {
         ["Status".into(), status(server)],
         ["Flavor".into(), server.flavor_name().into()],
         ["Addresses".into(), server.addresses().join(", ")],
-        ["Durability".into(), survival(protection.survives).into()],
-        ["Highly available".into(), if protection.highly_available { "yes" } else { "no" }.into()],
+        ["Durability".into(), durability(protection).into()],
+        ["Highly available".into(), availability(protection).into()],
         ["Backup schedule".into(), protection.backup_schedule.as_deref().unwrap_or("none").into()],
         ["Last backup".into(), protection.last_backup_at.as_deref().map_or("never".into(), minute)],
     ];

@@ -88,6 +88,7 @@ impl Ssh {
         }
         ensure!(!server.is_starting(), "{name} is still starting. Try again, or increase --wait");
         ensure!(!server.is_stopped(), "{name} is not running: its status is {}", server.status);
+        ensure!(!server.is_host_down(), "the host of {name} is down: see `kodiak server show`");
         if self.allow {
             cloud.allow_ssh(&server.id).await?;
         }

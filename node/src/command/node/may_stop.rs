@@ -13,7 +13,7 @@ use crate::command::{Command, Context, Effect, Needs, Outcome};
 use crate::config::layers::salvage;
 use crate::config::settings::Settings;
 use crate::health::gather;
-use crate::health::stop::{StopVerdict, may_stop};
+use crate::health::stop::{StopVerdict, may_stop_with_servers};
 use crate::output::redirect::pause;
 use crate::output::{complain, say};
 
@@ -111,7 +111,7 @@ fn assess(folder: &Path, settings: &Settings, name: &str) -> Result<StopVerdict>
     let (placement, nodes) = gather(folder, settings)?;
     let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
     ensure!(names.contains(&name), "there is no node {name}. The nodes are: {}", names.join(", "));
-    Ok(may_stop(&placement, &nodes, name))
+    may_stop_with_servers(settings, &placement, &nodes, name)
 }
 
 fn list(verdict: &StopVerdict) -> String {

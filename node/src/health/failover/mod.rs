@@ -1,7 +1,8 @@
-//! What happens to the database, the routers and the shared address when a node fails.
+//! What happens to the database, the routers, the shared address and highly available servers when a node fails.
 
 mod database;
 mod external;
+mod servers;
 mod singleton;
 #[cfg(test)]
 mod tests;
@@ -13,12 +14,13 @@ use serde::Serialize;
 use super::Node;
 use super::margin::{Margin, Margins};
 use crate::finding::Finding;
-use crate::report::Report;
+use crate::report::{DatabaseState, Report};
+pub(super) use servers::Servers;
 
 /// The report of each node that is up, by name.
 type Reports<'a> = BTreeMap<&'a str, &'a Report>;
 
-/// The verdict on all three. A part that the cloud does not have is `None`.
+/// The verdict on all parts. A part that the cloud does not have is `None`.
 #[derive(Default, Serialize)]
 pub(super) struct Failover {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -27,6 +29,8 @@ pub(super) struct Failover {
     routers: Option<Part<singleton::Roles>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     address: Option<Part<singleton::Roles>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    servers: Option<Part<servers::Counts>>,
 }
 
 #[derive(Serialize)]
@@ -61,14 +65,21 @@ impl Failover {
             database: database::assess(reports).or_else(|| external::assess(reports)),
             routers: singleton::routers(reports),
             address: singleton::address(reports),
+            servers: None,
         }
+    }
+
+    /// Adds the part that is not in the reports, because only the database has it.
+    pub fn with_servers(self, servers: Option<&Servers>) -> Failover {
+        Failover { servers: servers.and_then(Servers::assess), ..self }
     }
 
     fn verdicts(&self) -> impl Iterator<Item = (&'static str, &Verdict)> {
         let database = self.database.as_ref().map(|part| ("Database", &part.verdict));
         let routers = self.routers.as_ref().map(|part| ("Routers", &part.verdict));
         let address = self.address.as_ref().map(|part| ("Address", &part.verdict));
-        [database, routers, address].into_iter().flatten()
+        let servers = self.servers.as_ref().map(|part| ("Servers", &part.verdict));
+        [database, routers, address, servers].into_iter().flatten()
     }
 
     pub fn lines(&self) -> impl Iterator<Item = (&'static str, String)> {
@@ -96,6 +107,14 @@ impl Failover {
             lower(&mut margins.without_data_loss, verdict.without_data_loss);
         }
     }
+}
+
+/// Whether a node reports a PostgreSQL that works.
+pub(super) fn has_working_database(nodes: &[Node]) -> bool {
+    nodes.iter().filter_map(|node| node.report()?.database.as_ref()).any(|state| match state {
+        DatabaseState::Managed(status) => status.accepts_commits(),
+        DatabaseState::External(replication) => replication.is_some(),
+    })
 }
 
 /// For state in the nodes' data directories, each of which can be lost with one disk.

@@ -18,7 +18,8 @@ fn tolerance(margins: &Margins) -> String {
 }
 
 fn risks_data(finding: &Finding) -> bool {
-    finding.severity == Severity::Unprotected && !finding.is(Code::NO_FAILOVER)
+    let stops_a_service = finding.is(Code::NO_FAILOVER) || finding.is(Code::NO_SPARE_HOST);
+    finding.severity == Severity::Unprotected && !stops_a_service
 }
 
 impl fmt::Display for Margin {
