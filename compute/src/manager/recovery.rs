@@ -153,8 +153,8 @@ impl Compute {
                 Err(error) => {
                     tracing::warn!(server = %server.id, %error, "cannot recover a server; will retry");
                     controller.refused.insert(server.id.clone(), Instant::now());
-                    if let Error::Invalid(reason) | Error::Conflict(reason) = error {
-                        found(self.record_refusal(&server.id, &reason).await)?;
+                    if matches!(error, Error::Invalid(_) | Error::Conflict(_)) {
+                        found(self.record_refusal(&server.id).await)?;
                     }
                 }
             }
@@ -163,12 +163,14 @@ impl Compute {
         Ok(awaiting)
     }
 
-    /// Shows why a server stays on a host that is down. Its state does not change, because its guest may still run.
-    async fn record_refusal(&self, id: &ServerId, reason: &str) -> Result<()> {
+    /// Shows that a server stays on a host that is down. Its state does not change, because its guest may still run.
+    /// The owner reads the fault, so the names of hosts are left to `kodiak status`.
+    async fn record_refusal(&self, id: &ServerId) -> Result<()> {
         let mut edit = self.edit(id).await?;
         let server = &mut edit.server;
         let Some(host) = &server.host else { return Ok(()) };
-        let message = format!("Host {host} is down, and the server cannot move to another. {reason}");
+        let message =
+            "The server's host is down, and no other host can take it. Ask the operator.".to_owned();
         let is_known = server.details.fault.as_ref().is_some_and(|fault| fault.failure.message == message);
         let has_own_reason = server.vm_state == VmState::Error || server.task_state.is_some();
         if is_known || has_own_reason || is_up(&mut edit.db, host).await? {

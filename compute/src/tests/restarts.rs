@@ -220,7 +220,7 @@ async fn a_server_that_fits_nowhere_says_so_until_its_host_returns() {
         lose(cloud, "h1").await;
         assert_eq!(awaiting(cloud).await, 1);
         let fault = cloud.show(&id).await["fault"]["message"].to_string();
-        assert!(fault.contains("Host h1 is down") && fault.contains("No valid host"), "{fault}");
+        assert!(fault.contains("no other host can take it") && !fault.contains("h1"), "{fault}");
 
         cloud.start_host("h1").await;
         until(async || cloud.show(&id).await, |shown| shown["fault"].is_null()).await;
