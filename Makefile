@@ -415,7 +415,7 @@ bench-failover: build ## Measure the outage after one of three machines loses po
 	@$(ENV) scripts/isolated "$$(scripts/clients)/bin/python" bench/cluster/failover.py "$$CARGO_TARGET_DIR/release/kodiak" $(ARGS)
 	@scripts/packages $(CLOUD_PACKAGES)
 	@$(ENV) image=$$(scripts/guest-image) && scripts/isolated "$$(scripts/clients)/bin/python" \
-		bench/cluster/guest_failover.py "$$CARGO_TARGET_DIR/release/kodiak" "$$image"
+		bench/cluster/guest_failover.py "$$CARGO_TARGET_DIR/release/kodiak" "$$image" $(ARGS)
 
 bench-cluster: build ## Three nodes on this machine beside one
 	@scripts/packages iproute2

@@ -9,18 +9,18 @@ import contextlib
 import itertools
 import os
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 # First on the path, because this file has the name of that package.
 sys.path.insert(0, str(Path(__file__).parents[2] / "tests"))
 
+from cpu_load import busy_cores  # noqa: E402
 from failover import faults  # type: ignore[attr-defined]  # noqa: E402
 from failover.apis import Apis  # type: ignore[import-not-found]  # noqa: E402
 from failover.cloud import TIMEOUT, ManagedCloud, Role  # type: ignore[import-not-found]  # noqa: E402
@@ -34,7 +34,6 @@ TARGET_SECONDS = {S3: 5, API: 30}
 PROBE_SECONDS = 0.25
 #: Seconds that a probe waits for a connection and for a response.
 PROBE_TIMEOUT = (1, 10)
-SPINNERS_PER_CORE = 4
 MAX_ALIGNMENT_FAULTS = 20
 
 
@@ -103,18 +102,6 @@ def report_outages(cloud: ManagedCloud, apis: Apis, rounds: int) -> None:
         seconds = [result[name] for result in results]
         spread = f"{statistics.median(seconds):5.1f} s ({min(seconds):.1f} to {max(seconds):.1f})"
         print(f"{name:42}{spread}, target {target} s: {'met' if max(seconds) <= target else 'MISSED'}", flush=True)
-
-
-@contextlib.contextmanager
-def busy_cores() -> Iterator[None]:
-    count = SPINNERS_PER_CORE * len(os.sched_getaffinity(0))
-    spinners = [subprocess.Popen(["sh", "-c", "while :; do :; done"]) for _ in range(count)]
-    try:
-        yield
-    finally:
-        for spinner in spinners:
-            spinner.kill()
-            spinner.wait()
 
 
 def timeline(cloud: ManagedCloud) -> int:
