@@ -35,6 +35,7 @@ mod sandbox;
 mod settings;
 mod socket;
 mod southbound;
+mod start_time;
 mod switch;
 mod system;
 mod tunnel;
@@ -50,10 +51,10 @@ pub use crate::host::Host;
 pub use crate::lan::Lan;
 pub use crate::ports::{Tap, tap_name};
 pub use crate::prerequisites::{Check, prerequisites, probe_kvm};
-pub use crate::process::process_start_time;
 pub use crate::ra_guard::RA_GUARD_DSCP;
 pub use crate::sandbox::Sandbox;
 pub use crate::settings::{Backend, Datapath, Role, Settings, SystemSettings};
+pub use crate::start_time::process_start_time;
 
 /// The name of the OVN chassis of the control node that runs the built-in OVN.
 pub const CHASSIS: &str = "kodiak";

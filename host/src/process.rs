@@ -2,16 +2,15 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::process::Command;
 
 use crate::error::{Context, Error, Result};
+use crate::start_time::process_start_time;
 
 /// Shell code with which a process writes its own record to the file `$0`. A daemon therefore has a record even if
 /// Kodiak is killed while starting it.
@@ -22,24 +21,13 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a process has to exit after each signal.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// When a process started, in clock ticks since boot. This tells it from a later process with the same pid.
-/// `None` means that it has exited, and never that it could not be examined.
-pub fn process_start_time(pid: u32) -> io::Result<Option<u64>> {
-    match fs::read(format!("/proc/{pid}/stat")) {
-        Ok(stat) => Ok(Process::parse(&String::from_utf8_lossy(&stat)).map(|process| process.start_time)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 /// One process. Unlike a bare pid, this never refers to a later process with the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
     /// The process ID.
     pub pid: i32,
     /// In clock ticks since boot.
-    start_time: u64,
+    pub(crate) start_time: u64,
 }
 
 impl Process {
@@ -57,7 +45,7 @@ impl Process {
     }
 
     /// Reads a line of `/proc/PID/stat`. A zombie does not count.
-    fn parse(stat: &str) -> Option<Process> {
+    pub(crate) fn parse(stat: &str) -> Option<Process> {
         let pid = stat.split(' ').next()?.parse().ok()?;
         // The program's name is in parentheses, and may contain any character.
         let mut fields = stat.rsplit_once(") ")?.1.split(' ');
