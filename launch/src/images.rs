@@ -47,6 +47,7 @@ pub struct Image {
     min_disk: Option<u64>,
     min_ram: Option<u64>,
     image_type: Option<String>,
+    pub(crate) block_device_mapping: Option<String>,
     #[serde(default)]
     tags: Vec<String>,
     os_admin_user: Option<String>,
@@ -75,6 +76,18 @@ impl Image {
     /// Whether it is a backup of a server.
     pub fn is_backup(&self) -> bool {
         self.image_type.as_ref().is_some_and(|kind| kind.ends_with("backup"))
+    }
+
+    /// Whether it is a snapshot of a server, with that server's data and identity.
+    pub fn is_snapshot(&self) -> bool {
+        self.image_type.as_deref() == Some("snapshot")
+    }
+
+    /// Whether it stands for a root volume, instead of having the data itself.
+    pub(crate) fn needs_volume(&self) -> bool {
+        let text = self.block_device_mapping.as_deref().unwrap_or_default();
+        let mappings: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
+        mappings.iter().any(|mapping| mapping["boot_index"] == 0)
     }
 
     /// Whether it has no data because an import failed.
@@ -110,6 +123,8 @@ pub struct Source {
     pub entry: Option<Entry>,
     pub(crate) disk_gib: u64,
     pub(crate) ram_mib: u64,
+    /// It is a volume or stands for some, so no flavor decides the size of the root disk.
+    pub(crate) has_volumes: bool,
     pub(crate) login_user: Option<String>,
 }
 
@@ -118,7 +133,8 @@ impl From<Image> for Source {
         let [id, name] = image.identify().map(str::to_owned);
         let size = image.virtual_size.or(image.size).unwrap_or(0).div_ceil(1 << 30);
         let (disk_gib, ram_mib) = (size.max(image.min_disk.unwrap_or(0)), image.min_ram.unwrap_or(0));
-        Source { id, name, entry: None, disk_gib, ram_mib, login_user: image.login_user().map(str::to_owned) }
+        let login_user = image.login_user().map(str::to_owned);
+        Source { id, name, entry: None, disk_gib, ram_mib, has_volumes: image.needs_volume(), login_user }
     }
 }
 
@@ -129,7 +145,8 @@ impl From<Entry> for Source {
             Some(image) => (image.disk_gib, image.ram_mib),
             None => (entry.min_disk, entry.min_ram),
         };
-        Source { id, name, disk_gib, ram_mib, login_user: Some(entry.login_user.clone()), entry: Some(entry) }
+        let login_user = Some(entry.login_user.clone());
+        Source { id, name, disk_gib, ram_mib, has_volumes: false, login_user, entry: Some(entry) }
     }
 }
 

@@ -21,6 +21,7 @@ pub mod ova;
 mod protection;
 mod root_disk;
 mod servers;
+mod size;
 mod ssh;
 mod volumes;
 
@@ -32,5 +33,6 @@ pub use networks::NetworkChoice;
 pub use protection::{Protection, RestorePoint, ServerDisk, Survives};
 pub use root_disk::RootDisk;
 pub use servers::{Flavor, Launch, Prepared, Server, is_host_down};
+pub use size::Size;
 pub use ssh::Login;
 pub use volumes::Volume;

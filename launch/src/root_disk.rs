@@ -36,7 +36,6 @@ struct BootImage {
     #[serde(flatten)]
     image: Image,
     disk_format: Option<String>,
-    block_device_mapping: Option<String>,
     cinder_img_volume_type: Option<String>,
 }
 
@@ -47,13 +46,7 @@ impl BootImage {
 
     /// Compute restores a server's volumes and settings only from an `imageRef`, not from a mapping.
     fn describes_server(&self) -> bool {
-        self.image.is_backup() || self.block_device_mapping.is_some()
-    }
-
-    fn needs_volume(&self) -> bool {
-        let text = self.block_device_mapping.as_deref().unwrap_or_default();
-        let mappings: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
-        mappings.iter().any(|mapping| mapping["boot_index"] == 0)
+        self.image.is_backup() || self.image.block_device_mapping.is_some()
     }
 }
 
@@ -71,42 +64,51 @@ impl RootPlan {
             |why: &str| Err(Error::invalid(format!("{} {why}. Use the default root disk.", source.name)));
 
         match &self.choice {
-            RootDisk::Local if boot.needs_volume() => return refuse("can only start on a volume"),
+            RootDisk::Local if boot.image.needs_volume() => return refuse("can only start on a volume"),
             RootDisk::Local => {}
             RootDisk::Store => request["kodiak:root_disk"] = "store".into(),
-            RootDisk::VolumeType(_) if boot.is_installer() => return refuse("installs to a local disk"),
             RootDisk::VolumeType(_) if boot.describes_server() => return refuse("has its own volume types"),
-            RootDisk::VolumeType(kind) => self.map_volume(&source, Some(kind), request)?,
-            RootDisk::Default if self.default_type.is_none() || boot.is_installer() => {}
+            RootDisk::VolumeType(kind) => self.map_volumes(&boot, Some(kind), request)?,
+            RootDisk::Default if self.default_type.is_none() => {}
             RootDisk::Default => match (boot.describes_server(), &boot.cinder_img_volume_type) {
                 (true, Some(_)) => {}
                 (true, None) => request["kodiak:root_disk"] = "store".into(),
-                (false, Some(_)) => self.map_volume(&source, None, request)?,
-                (false, None) => self.map_volume(&source, self.default_type.as_deref(), request)?,
+                (false, Some(kind)) => self.map_volumes(&boot, Some(kind), request)?,
+                (false, None) => self.map_volumes(&boot, self.default_type.as_deref(), request)?,
             },
         }
         Ok(())
     }
 
-    fn map_volume(&self, source: &Source, kind: Option<&str>, request: &mut Value) -> Result<()> {
+    /// An ISO image becomes a CD, which boots until a system is installed on the empty root volume.
+    fn map_volumes(&self, boot: &BootImage, kind: Option<&str>, request: &mut Value) -> Result<()> {
+        let Source { id, disk_gib: needed, .. } = Source::from(boot.image.clone());
         let Flavor { name, disk, .. } = &self.flavor;
-        if (1..source.disk_gib).contains(disk) {
+        if *disk < needed && (*disk > 0 || boot.is_installer()) {
             return Err(Error::invalid(format!(
-                "Flavor {name} has a disk of {disk} GiB, but the image needs {} GiB.",
-                source.disk_gib
+                "Flavor {name} has a disk of {disk} GiB, but the image needs {needed} GiB."
             )));
         }
 
+        let volume = |image: Option<&str>, size: u64, boot_index: u32| {
+            json!({
+                "source_type": if image.is_some() { "image" } else { "blank" },
+                "uuid": image,
+                "destination_type": "volume",
+                "volume_type": kind,
+                "volume_size": size.max(1),
+                "boot_index": boot_index,
+                "delete_on_termination": true,
+            })
+        };
         request["imageRef"] = "".into();
-        request[MAPPINGS] = json!([{
-            "source_type": "image",
-            "uuid": source.id,
-            "destination_type": "volume",
-            "volume_type": kind,
-            "volume_size": source.disk_gib.max(*disk).max(1),
-            "boot_index": 0,
-            "delete_on_termination": true,
-        }]);
+        request[MAPPINGS] = if boot.is_installer() {
+            let mut cd = volume(Some(&id), needed, 1);
+            cd["device_type"] = "cdrom".into();
+            json!([volume(None, *disk, 0), cd])
+        } else {
+            json!([volume(Some(&id), needed.max(*disk), 0)])
+        };
         Ok(())
     }
 }

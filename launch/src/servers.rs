@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::api::{COMPUTE, Cloud, Error, IMAGE, Named, Request, Result, choose};
 use crate::root_disk::{MAPPINGS, RootPlan};
-use crate::{Key, NetworkChoice, RootDisk, Source, Volume};
+use crate::{Key, NetworkChoice, RootDisk, Size, Source, Volume};
 
 /// The metadata item that keeps the image's login user, for when the image is deleted.
 pub(crate) const LOGIN_USER: &str = "login_user";
@@ -30,7 +30,7 @@ pub struct Flavor {
     /// The root disk in GiB. 0 stands for the image's size.
     pub disk: u64,
     #[serde(default, rename = "OS-FLV-EXT-DATA:ephemeral")]
-    ephemeral_gib: u64,
+    pub(crate) ephemeral_gib: u64,
 }
 
 impl Source {
@@ -39,7 +39,7 @@ impl Source {
         flavors.iter().find(|flavor| flavor.disk > 0 && self.fits(flavor))
     }
 
-    fn fits(&self, flavor: &Flavor) -> bool {
+    pub(crate) fn fits(&self, flavor: &Flavor) -> bool {
         (flavor.disk == 0 || flavor.disk >= self.disk_gib) && flavor.ram >= self.ram_mib
     }
 }
@@ -54,6 +54,8 @@ pub struct Launch {
     pub source: Source,
     /// A name or id. Default: that of a backup's server, or the smallest flavor that fits.
     pub flavor: Option<String>,
+    /// Instead of `flavor`.
+    pub size: Size,
     /// Default: no key.
     pub key: Option<Key>,
     /// Default: [`NetworkChoice::Default`].
@@ -83,6 +85,7 @@ impl Launch {
             name: name.to_owned(),
             source,
             flavor: None,
+            size: Size::default(),
             key: None,
             network: NetworkChoice::Default,
             security_groups: Vec::new(),
@@ -241,11 +244,6 @@ impl Cloud {
         Ok(flavors)
     }
 
-    /// The project's one flavor with this name or id.
-    pub async fn find_flavor(&self, wanted: &str) -> Result<Flavor> {
-        choose("flavor", wanted, self.flavors().await?, |it| [&it.id, &it.name])
-    }
-
     async fn recorded(&self, launch: &Launch) -> Result<Recorded> {
         if launch.boots_volume || launch.source.entry.is_some() {
             return Ok(Recorded::default());
@@ -268,29 +266,10 @@ impl Cloud {
         Ok(Vec::from_iter(self.choose_network(&launch.network).await?))
     }
 
-    async fn choose_flavor(&self, launch: &Launch, recorded: &Recorded) -> Result<Flavor> {
-        let (flavors, source) = (self.flavors().await?, &launch.source);
-        let mut allowed = flavors.clone();
-        allowed.retain(|flavor| !launch.highly_available || flavor.ephemeral_gib == 0);
-        let smallest = source.flavor(&allowed).cloned();
-        let chosen = match &launch.flavor {
-            Some(name) => Some(choose("flavor", name, flavors, |it| [&it.id, &it.name])?),
-            None => allowed.into_iter().find(|flavor| flavor.id == recorded.flavor).or(smallest.clone()),
-        };
-        // Compute judges an existing image, which may stand for volumes. An entry must fail before its download.
-        chosen.filter(|flavor| source.entry.is_none() || source.fits(flavor)).ok_or_else(|| {
-            let Source { name, disk_gib, ram_mib, .. } = source;
-            let memory = if *ram_mib > 0 { format!(" and {ram_mib} MiB of memory") } else { String::new() };
-            let advice =
-                smallest.map_or("Ask an administrator for one".into(), |it| format!("Use {}", it.name));
-            Error::invalid(format!("{name} needs a flavor with {disk_gib} GiB of disk{memory}. {advice}."))
-        })
-    }
-
     /// Checks the launch, creates what it needs and starts the image's import. A later launch reuses all of that.
     pub async fn prepare(&self, launch: &Launch) -> Result<Prepared> {
         let recorded = self.recorded(launch).await?;
-        let flavor = self.choose_flavor(launch, &recorded).await?;
+        let flavor = self.choose_flavor(launch, &recorded.flavor).await?;
         let mut request = json!({
             "name": launch.name,
             "flavorRef": flavor.id,

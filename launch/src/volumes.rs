@@ -54,6 +54,7 @@ impl From<&Volume> for Source {
             name: volume.label().to_owned(),
             entry: None,
             disk_gib: 0,
+            has_volumes: true,
             ram_mib: volume.image_property("min_ram").and_then(|text| text.parse().ok()).unwrap_or(0),
             login_user: volume.login_user().map(str::to_owned),
         }

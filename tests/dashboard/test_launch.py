@@ -157,13 +157,14 @@ def test_the_operator_replaces_or_disables_the_catalogue(start_cloud, kodiak, mi
     kodiak("launch", "debian", "web", "--data", own.data, fails='no image "debian"')
 
 
-def test_the_flavor_follows_the_image_and_the_command_is_equivalent(ui, user, shell):
+def test_the_size_follows_the_image_and_the_command_is_equivalent(ui, user, shell):
     user.image("large", min_disk=30)
     ui.section("Servers")
     ui.press("Launch server")
-    for image, flavor in [("Debian", "m1.tiny"), ("large", "m1.medium"), ("Ubuntu", "m1.small")]:
+    for image, size in [("Debian", (1, 512, 1)), ("large", (2, 4096, 40)), ("Ubuntu", (1, 2048, 20))]:
         ui.fill({"Image": image})
-        expect(ui.dialog.get_by_label("Flavor").locator(":checked")).to_contain_text(flavor)
+        for label, value in zip(["vCPUs", "Memory (MiB)", "Disk (GiB)"], size, strict=True):
+            expect(ui.dialog.get_by_label(label)).to_have_value(str(value))
     ui.refused({"Name": f"-{MARKUP}"}, "paste a public key")
     ui.refused({"Public key": "-----BEGIN OPENSSH PRIVATE KEY-----"}, "This is a private key")
     ui.refused({"Public key": PUBLIC_KEY, "Flavor": "m1.tiny"}, "4 GiB of disk. Use m1.small")
@@ -172,6 +173,22 @@ def test_the_flavor_follows_the_image_and_the_command_is_equivalent(ui, user, sh
     shell(ui.command().replace("kodiak", KODIAK, 1), **variables(user))
     assert user.find("compute", "servers", f"-{MARKUP}-2")["flavor"]["original_name"] == "m1.medium"
     assert len(addresses(user)) == 2
+
+
+def test_a_member_launches_any_size_and_never_from_a_snapshot_by_default(ui, user, shell):
+    user.image("base")
+    user.image("of-another-server", image_type="snapshot")
+    ui.section("Servers")
+    ui.press("Launch server")
+    expect(ui.dialog.get_by_label("Image", exact=True).locator(":checked")).to_have_text("base")
+    ui.refused({"Name": "typed", "Public key": PUBLIC_KEY, "vCPUs": 21}, "cores")
+    ui.fill({"vCPUs": 3, "Memory (MiB)": 700, "Disk (GiB)": 2})
+    ui.check("launch-size")
+    shell(ui.command().replace("kodiak", KODIAK, 1), **variables(user))
+    ui.submit({"Name": "clicked"})
+    for name in "typed", "clicked":
+        user.wait("compute", "servers", name, status="ACTIVE")
+        assert user.find("compute", "servers", name)["flavor"]["original_name"] == "custom.3c.700m.2g"
 
 
 def test_a_highly_available_server_gets_its_disk_in_the_store(start_cloud, open_browser, shell, kodiak):

@@ -279,6 +279,45 @@ def test_an_existing_volume_boots_with_uefi_and_outlives_its_server(member):
     assert member.json("server delete web --yes")["remaining_volumes"] == [system]
 
 
+def size_of(member, server):
+    flavor = member.nova("GET", f"/servers/{server}").json()["server"]["flavor"]
+    return flavor["original_name"], flavor["vcpus"], flavor["ram"], flavor["disk"]
+
+
+def test_a_member_chooses_a_size_without_a_flavor(member):
+    assert size_of(member, member.launch("disk a --cpus 3 --memory 1.5G --disk 3GiB"))[1:] == (3, 1536, 3)
+    assert size_of(member, member.launch("disk b --memory 600M --disk 2G"))[0] == "larger"
+    server = member.launch("disk c --cpus 2")
+    assert size_of(member, server) == ("custom.2c.512m.1g", 2, 512, 1)
+    member.text("server resize c custom.1c.700m.1g")
+    assert size_of(member, server)[1:] == (1, 700, 1)
+
+    member.upload("large", DISK, min_disk=2, min_ram=600)
+    for arguments, reason in [
+        ("disk d --cpus 21", "cores"),
+        ("disk d --disk 1T", "at most 160 GiB"),
+        ("large d --disk 1G", "needs 2 GiB"),
+        ("large d --memory 512M", "needs 600 MiB"),
+    ]:
+        assert reason in member.error(f"launch --no-network {arguments}")
+    for option in "--memory 4096", "--memory 0G", "--disk 1500M", "--cpus 0", "--cpus 1 --flavor m1.tiny":
+        assert member.run(f"launch --no-network disk d {option}").returncode == 2
+
+
+@pytest.mark.parametrize("place", ["--ha", "--root-disk store", "--volume-type object-store"])
+def test_an_iso_installs_onto_a_disk_in_the_store(member, place):
+    member.upload("installer", ISO, disk_format="iso")
+    server = member.launch(f"installer web --disk 3G {place}")
+    disks = member.json(f"server show {server}")["protection"]["disks"]
+    volumes = [member.cinder("GET", f"/volumes/{it['volume_id']}").json()["volume"] for it in disks]
+    assert [it["in_store"] for it in disks] == [True, True]
+    assert [(it["size"], it["bootable"]) for it in volumes] == [(3, "false"), (1, "true")]
+
+    member.text("server snapshot web installed")
+    assert "keep their sizes" in member.error("launch --no-network installed copy --disk 4G")
+    assert size_of(member, member.launch("installed copy --cpus 2"))[1] == 2
+
+
 @pytest.mark.long
 def test_a_store_that_survives_a_disk_gets_the_root_disks_unless_the_user_chooses(new_node, disk):
     node = start(new_node(), "--device", *(disk(name, 8192) for name in "abc"))
@@ -291,8 +330,9 @@ def test_a_store_that_survives_a_disk_gets_the_root_disks_unless_the_user_choose
 
     root = member.root(member.launch("disk web"))
     assert (root["name"], root["in_store"], root["survives"]) == ("web-root", True, "disk")
-    for arguments in "disk a --root-disk local", "installer b":
+    for arguments in "disk a --root-disk local", "installer b --root-disk local":
         assert member.root(member.launch(arguments))["volume_id"] is None
+    assert member.root(member.launch("installer g"))["in_store"]
     for arguments in "disk c --volume-type files", "typed d":
         volume = member.root(member.launch(arguments))["volume_id"]
         assert member.cinder("GET", f"/volumes/{volume}").json()["volume"]["volume_type"] == "files"

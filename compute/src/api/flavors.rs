@@ -5,8 +5,10 @@ use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 use kodiak_service::body::Body;
+use kodiak_service::call::of;
 use kodiak_service::db::{Connection, Record, Stored};
 use kodiak_service::fields::{Flag, Whole};
+use kodiak_service::peer::found;
 use kodiak_service::{Error, Result, Routes};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -16,6 +18,7 @@ use super::fields::{Name, Reference, referenced};
 use super::versions::{FLAVOR_DESCRIPTION, FLAVOR_EXTRA_SPECS, UNIFORM_RESPONSES};
 use super::view::{Link, empty, wrap};
 use crate::model::flavor::Flavor;
+use crate::model::server::Server;
 use crate::model::{FlavorId, Metadata};
 use crate::store::flavors::{Search, Visibility};
 use crate::{Compute, store};
@@ -106,9 +109,44 @@ pub async fn visible(db: &mut Connection, call: &Call, id: &str) -> Result<Flavo
     flavor.ok_or_else(|| Error::not_found("flavor", id))
 }
 
+/// Like [`visible`], but also accepts the name of a [`Flavor::custom`].
+pub async fn visible_or_custom(db: &mut Connection, call: &Call, id: &str) -> Result<Flavor> {
+    let listed = found(visible(db, call, id).await)?;
+    listed.or_else(|| Flavor::custom(id)).ok_or_else(|| Error::not_found("flavor", id))
+}
+
+/// Refuses a custom flavor that the policy forbids. Quotas bound its vCPUs, memory and volumes, but no quota covers a local disk.
+pub async fn check_custom(db: &mut Connection, call: &Call, server: &Server, flavor: &Flavor) -> Result<()> {
+    if Flavor::custom(&flavor.id).is_none() || found(visible(db, call, &flavor.id).await)?.is_some() {
+        return Ok(());
+    }
+    let target = of(&server.project_id);
+    if !call.context.passes("os_compute_api:servers:create:custom_flavor", &target) {
+        return Err(Error::Refused(format!(
+            "No flavor has {} vCPU, {} MiB of memory and {} GiB of disk, and the cloud's policy allows no other sizes. \
+             Choose a flavor.",
+            flavor.vcpus, flavor.memory_mib, flavor.root_gib
+        )));
+    }
+
+    let is_unbounded = call.context.passes("os_compute_api:servers:create:zero_disk_flavor", &target);
+    if server.details.root.is_none() || is_unbounded {
+        return Ok(());
+    }
+    let largest = store::flavors::largest_disk(db, &server.project_id).await?;
+    if flavor.root_gib > largest {
+        return Err(Error::Refused(format!(
+            "A local root disk can have at most {largest} GiB, as in the largest flavor. For {} GiB, put the disk in \
+             the object store.",
+            flavor.root_gib
+        )));
+    }
+    Ok(())
+}
+
 async fn find(compute: &Compute, call: &Call, id: &str) -> Result<Flavor> {
     call.permit()?;
-    visible(&mut *compute.db.read().await?, call, id).await
+    visible_or_custom(&mut *compute.db.read().await?, call, id).await
 }
 
 async fn change(
@@ -271,8 +309,9 @@ async fn update(
 }
 
 async fn delete(State(compute): State<Compute>, call: Call, Path(id): Path<FlavorId>) -> Result<Response> {
-    find(&compute, &call, &id).await?;
+    call.permit()?;
     let mut db = compute.db.write().await?;
+    visible(&mut db, &call, &id).await?;
     Flavor::delete(&mut db, &id).await?;
     db.commit().await?;
     empty(StatusCode::ACCEPTED)

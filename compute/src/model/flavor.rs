@@ -30,6 +30,32 @@ record! {
 }
 
 impl Flavor {
+    /// The flavor that a name such as `custom.2c.4096m.30g` describes: vCPUs, MiB of memory and GiB of disk.
+    ///
+    /// It has no row. The name is also its id, so backups, old microversions and clients can refer to it as to any other.
+    pub fn custom(name: &str) -> Option<Flavor> {
+        let (vcpus, rest) = name.strip_prefix("custom.")?.split_once("c.")?;
+        let (memory, disk) = rest.strip_suffix('g')?.split_once("m.")?;
+        let number = |text: &str, least: i32| {
+            let parsed = text.parse::<i32>().ok()?;
+            (parsed >= least && parsed.to_string() == text).then_some(i64::from(parsed))
+        };
+        Some(Flavor {
+            id: name.into(),
+            name: name.into(),
+            description: None,
+            vcpus: number(vcpus, 1)?,
+            memory_mib: number(memory, 1)?,
+            root_gib: number(disk, 0)?,
+            ephemeral_gib: 0,
+            swap_mib: 0,
+            rxtx_factor: Stored(1.0),
+            is_public: true,
+            projects: Vec::new(),
+            extra_specs: Stored::default(),
+        })
+    }
+
     pub fn vcpu_count(&self) -> u32 {
         u32::try_from(self.vcpus).unwrap_or(u32::MAX)
     }

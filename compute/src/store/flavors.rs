@@ -1,11 +1,13 @@
 //! Lists of flavors.
 
-use kodiak_service::db::{Connection, Select};
+use kodiak_service::db::{Connection, Select, Value};
 use kodiak_service::page::{Filter, Manner, Page, Query};
 use kodiak_service::{Result, values};
 
 use super::PAGES;
 use crate::model::flavor::Flavor;
+
+const IS_AVAILABLE: &str = "is_public = 1 OR REPLACE(projects, ?, '') <> projects";
 
 const SORT_KEYS: &[Filter] = &[
     Filter::text("description"),
@@ -36,16 +38,24 @@ pub struct Search<'a> {
     pub min_root_gib: i64,
 }
 
+/// The largest root disk of the flavors that a project may use, in GiB.
+pub async fn largest_disk(db: &mut Connection, project: &str) -> Result<i64> {
+    let select = Select::<Flavor>::new().and(IS_AVAILABLE, quoted(project));
+    let largest = select.order("root_gib DESC".into()).limit(1).all(db).await?;
+    Ok(largest.first().map_or(0, |flavor| flavor.root_gib))
+}
+
+fn quoted(project: &str) -> Vec<Value> {
+    values![serde_json::Value::from(project).to_string()]
+}
+
 pub async fn page(db: &mut Connection, search: Search<'_>, query: &Query) -> Result<Page<Flavor>> {
     let sizes = values![search.min_memory_mib, search.min_root_gib];
     let select = Select::<Flavor>::new().and("memory_mib >= ? AND root_gib >= ?", sizes);
-    let quoted = |project: &str| values![serde_json::Value::from(project).to_string()];
     let select = match search.visibility {
         Visibility::All => select,
         Visibility::Private => select.equal("is_public", false),
-        Visibility::AvailableTo(project) => {
-            select.and("is_public = 1 OR REPLACE(projects, ?, '') <> projects", quoted(project))
-        }
+        Visibility::AvailableTo(project) => select.and(IS_AVAILABLE, quoted(project)),
         Visibility::SharedWith(project) => {
             select.and("is_public = 0 AND REPLACE(projects, ?, '') <> projects", quoted(project))
         }

@@ -247,17 +247,25 @@ impl Cloud {
 
     /// Its data is the id of the token's project, repeated.
     pub async fn image_of(&self, token: &str, attributes: Value) -> String {
+        self.upload_image(token, attributes, token.rsplit('@').next().unwrap().repeat(1024).into()).await
+    }
+
+    /// It has only a volume descriptor, which declares 17 blocks of 2,048 bytes.
+    pub async fn new_iso_image(&self) -> String {
+        let mut data = vec![0; 17 * 2048];
+        let descriptor = &mut data[16 * 2048..];
+        descriptor[..7].copy_from_slice(b"\x01CD001\x01");
+        descriptor[80] = 17;
+        descriptor[128..130].copy_from_slice(&2048u16.to_le_bytes());
+        self.upload_image(ALICE, json!({ "disk_format": "iso" }), data).await
+    }
+
+    async fn upload_image(&self, token: &str, attributes: Value, data: Vec<u8>) -> String {
         let usual = json!({ "name": "disk", "disk_format": "raw", "container_format": "bare" });
         let id = self.post(token, "/v2/images", merged(usual, attributes)).await.id();
         let upload = self.http.request(Method::PUT, format!("{}/v2/images/{id}/file", self.urls["v2"]));
         let upload = upload.header("x-auth-token", token).header("content-type", "application/octet-stream");
-        upload
-            .body(token.rsplit('@').next().unwrap().repeat(1024))
-            .send()
-            .await
-            .unwrap()
-            .error_for_status()
-            .unwrap();
+        upload.body(data).send().await.unwrap().error_for_status().unwrap();
         id
     }
 

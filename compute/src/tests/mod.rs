@@ -19,5 +19,6 @@ mod roles;
 mod round_trips;
 mod servers;
 mod sessions;
+mod sizes;
 mod tools;
 mod tunnels;

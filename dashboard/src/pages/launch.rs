@@ -11,7 +11,7 @@ use std::sync::Arc;
 use connect::allow_ssh;
 pub use connect::{connect_card, server_command};
 use futures_util::TryFutureExt;
-use kodiak_launch::{Flavor, Image, Key, Launch, NetworkChoice, RootDisk, Source, Volume};
+use kodiak_launch::{Flavor, Image, Key, Launch, NetworkChoice, RootDisk, Size, Source, Volume};
 use pending::dismiss;
 pub use transport::cloud;
 
@@ -51,6 +51,8 @@ struct Options {
     is_plain_backup: bool,
     /// The ids of other projects' images that are not public.
     foreign: Vec<String>,
+    /// The ids of servers' snapshots.
+    snapshots: Vec<String>,
     sources: Vec<Source>,
     volumes: Vec<Volume>,
     store: Store,
@@ -68,7 +70,10 @@ pub async fn form(cx: &Context, image: &Id) -> Result<Form> {
         return Ok(form);
     }
     let options = Options::load(cx, image).await?;
-    let chosen = options.sources.iter().find(|source| image.0.is_empty() || source.id == image.0).cloned();
+    let chosen = match image.0.as_str() {
+        "" => options.default_source().cloned(),
+        id => options.sources.iter().find(|source| source.id == id).cloned(),
+    };
     if chosen.is_none() && !image.0.is_empty() {
         return Err(Error::not_found());
     }
@@ -84,7 +89,7 @@ pub async fn volume_form(cx: &Context, volume: &Id) -> Result<Form> {
 
 fn launch_form(cx: &Context, options: Options, chosen: Option<&Source>) -> Form {
     let mut form = Form::new(t("Launch server")).done(t("Launching {}"));
-    if chosen.is_none() {
+    if chosen.is_none() && options.sources.is_empty() {
         form = form.note(t("There is no image to start from. Upload one on the Images page first."));
     } else if options.is_plain_backup {
         form = form.note(t(
@@ -92,6 +97,7 @@ fn launch_form(cx: &Context, options: Options, chosen: Option<&Source>) -> Form 
         ));
     }
     form = form.field(Field::name().trimmed()).fields(options.source_fields(chosen));
+    form = form.fields(options.size_fields(chosen));
     form = form.fields(options.key_fields());
     if cx.has(Neutron) {
         form = form.fields(options.network_fields());
@@ -141,38 +147,80 @@ impl Options {
         // This form's defaults would replace the settings in a backup, so backups have a form of their own.
         images.retain(|image| !image.is_backup() || image.id == wanted.0);
         let is_plain_backup = images.iter().any(Image::is_backup);
-        // Other projects' images come last, so that they are not the default.
-        let last: Vec<Image> = images.extract_if(.., |image| !cloud.trusts(image)).collect();
+        let ids = |has: &dyn Fn(&Image) -> bool| {
+            images.iter().filter(|it| has(it)).map(|it| it.id.clone()).collect()
+        };
+        let foreign = ids(&|image| !cloud.trusts(image));
+        let snapshots = ids(&Image::is_snapshot);
+        // Snapshots and other projects' images come last, so that they are not the default.
+        let mut last: Vec<Image> =
+            images.extract_if(.., |it| it.is_snapshot() || !cloud.trusts(it)).collect();
+        last.sort_by_key(Image::is_snapshot);
         let mut sources: Vec<Source> = images.into_iter().map(Source::from).collect();
         sources.extend(catalogue.into_iter().map(Source::from));
-        let foreign = last.iter().map(|it| it.id.clone()).collect();
         sources.extend(last.into_iter().map(Source::from));
-        Ok(Options { is_plain_backup, foreign, sources, volumes, store, flavors, networks, keys, groups })
+        Ok(Options {
+            is_plain_backup,
+            foreign,
+            snapshots,
+            sources,
+            volumes,
+            store,
+            flavors,
+            networks,
+            keys,
+            groups,
+        })
     }
 
     fn volume(&self, id: &str) -> Option<&Volume> {
         self.volumes.iter().find(|volume| volume.id == id)
     }
 
-    /// The image or volume to boot, and the flavor that follows it.
+    /// A snapshot is never the default: its copy would have another server's data, host keys and passwords.
+    fn default_source(&self) -> Option<&Source> {
+        self.sources.iter().find(|source| !self.snapshots.contains(&source.id))
+    }
+
+    /// Makes the size follow the image or volume.
+    fn with_size(&self, choice: Choice, source: &Source) -> Choice {
+        let Size { vcpus, memory_mib, disk_gib, .. } = source.usual_size(&self.flavors);
+        choice.sets("cpus", digits(vcpus)).sets("memory", digits(memory_mib)).sets("disk", digits(disk_gib))
+    }
+
+    fn size_fields(&self, chosen: Option<&Source>) -> [Field; 4] {
+        let size = chosen.map(|source| source.usual_size(&self.flavors)).unwrap_or_default();
+        let number =
+            |name, label, value| Field::number(name, label, 1).value(digits(value)).shown_if("flavorRef", "");
+        let flavors =
+            self.flavors.iter().map(|it| flavors::choice(&it.id, &it.name, [it.vcpus, it.ram, it.disk]));
+        [
+            number("cpus", t("vCPUs"), size.vcpus),
+            number("memory", t("Memory (MiB)"), size.memory_mib),
+            number("disk", t("Disk (GiB)"), size.disk_gib).optional().shown_if("from_volume", ""),
+            Field::select("flavorRef", t("Flavor"), flavors)
+                .hint(t("Replaces the vCPUs, the memory and the disk size."))
+                .optional()
+                .advanced(),
+        ]
+    }
+
+    /// The image or volume to boot.
     fn source_fields(&self, chosen: Option<&Source>) -> Vec<Field> {
-        let fitting = |source: &Source| {
-            source.flavor(&self.flavors).or(self.flavors.first()).map(|it| it.id.clone()).unwrap_or_default()
-        };
         let images = self.sources.iter().map(|source| {
             let label = match &source.entry {
                 Some(entry) => t("{} (catalogue)").with(&entry.title),
                 None if self.foreign.contains(&source.id) => t("Another project's {}").with(&source.name),
+                None if self.snapshots.contains(&source.id) => t("{} (snapshot)").with(&source.name),
                 None => source.name.clone(),
             };
-            Choice::new(&source.id, label).sets("flavorRef", fitting(source))
+            self.with_size(Choice::new(&source.id, label), source)
         });
-        let flavors =
-            self.flavors.iter().map(|it| flavors::choice(&it.id, &it.name, [it.vcpus, it.ram, it.disk]));
-        let volumes = self
-            .volumes
-            .iter()
-            .map(|it| Choice::new(&it.id, it.label()).sets("flavorRef", fitting(&Source::from(it))));
+        // A browser would select the first snapshot.
+        let has_only_snapshots = self.default_source().is_none() && !self.sources.is_empty();
+        let images = has_only_snapshots.then(|| Choice::new("", "–")).into_iter().chain(images);
+        let volumes =
+            self.volumes.iter().map(|it| self.with_size(Choice::new(&it.id, it.label()), &it.into()));
 
         let id = chosen.map_or("", |source| &source.id);
         let mut fields = Vec::new();
@@ -185,10 +233,7 @@ impl Options {
                     .shown_if("from_volume", "true"),
             ]);
         }
-        fields.extend([
-            Field::select("imageRef", t("Image"), images).value(id).shown_if("from_volume", ""),
-            Field::select("flavorRef", t("Flavor"), flavors).value(chosen.map(fitting).unwrap_or_default()),
-        ]);
+        fields.push(Field::select("imageRef", t("Image"), images).value(id).shown_if("from_volume", ""));
         fields
     }
 
@@ -204,8 +249,8 @@ impl Options {
             }
         };
         let choices = [Choice::new("auto", automatic), Choice::new("store", t("Object store")), local];
-        let field = Field::select("root_disk", t("Root disk"), choices)
-            .hint(t("A host's disk has no redundancy. An ISO image always installs there."));
+        let field =
+            Field::select("root_disk", t("Root disk"), choices).hint(t("A host's disk has no redundancy."));
         Some(field.shown_if("from_volume", "").shown_if("ha", ""))
     }
 
@@ -247,6 +292,10 @@ impl Options {
     }
 }
 
+fn digits(number: Option<u64>) -> String {
+    number.map(|number| number.to_string()).unwrap_or_default()
+}
+
 fn key(input: &Input) -> Option<Key> {
     match (input.text("key_name"), input.text("public_key").trim()) {
         ("", _) | (NEW, "") => None,
@@ -270,7 +319,10 @@ fn read(input: &Input, options: &Options) -> Result<Launch> {
         _ => RootDisk::Default,
     };
     launch.uefi = input.is_checked("uefi");
-    launch.flavor = Some(input.text("flavorRef").to_owned());
+    launch.flavor = Some(input.text("flavorRef").to_owned()).filter(|id| !id.is_empty());
+    launch.size.vcpus = input.number("cpus").map(i64::unsigned_abs);
+    launch.size.memory_mib = input.number("memory").map(i64::unsigned_abs);
+    launch.size.disk_gib = input.number("disk").map(i64::unsigned_abs);
     launch.key = key(input);
     launch.network = match input.text("network") {
         "" => NetworkChoice::None,

@@ -19,7 +19,7 @@ const DEFAULT_KEYS: [&str; 5] = ["id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519
 
 const EXAMPLES: &str = "Examples:
   kodiak launch debian web
-  kodiak launch ubuntu db --flavor m1.medium --user-data cloud-init.yaml
+  kodiak launch ubuntu db --cpus 4 --memory 8G --disk 100G --user-data cloud-init.yaml
   kodiak launch --boot-volume old-disk mail --uefi
 The built-in catalogue has debian, ubuntu, fedora, rocky and alpine. An image is downloaded on its first use.";
 
@@ -38,8 +38,17 @@ pub struct Launch {
     /// The server's name.
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
-    /// Name or id of the flavor. Default: the smallest that fits the image.
-    #[arg(long)]
+    /// The number of virtual CPUs. Default: that of the smallest flavor that fits the image.
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    cpus: Option<u64>,
+    /// The memory, such as 4G or 512M. Units are binary. Default: that of the same flavor.
+    #[arg(long, value_name = "SIZE", value_parser = mebibytes)]
+    memory: Option<u64>,
+    /// The size of the root disk, such as 30G. Default: that of the same flavor.
+    #[arg(long, value_name = "SIZE", value_parser = gibibytes, conflicts_with = "boot_volume")]
+    disk: Option<u64>,
+    /// Name or id of a flavor, instead of --cpus, --memory and --disk.
+    #[arg(long, conflicts_with_all = ["cpus", "memory", "disk"])]
     flavor: Option<String>,
     /// The ssh public key. Default: ~/.ssh/id_ed25519.pub, or another default key of ssh.
     #[arg(long, value_name = "FILE")]
@@ -87,6 +96,27 @@ pub struct Launch {
     cloud: CloudOptions,
 }
 
+/// `4G` and `4GB` are 4 GiB, as in other hypervisors. A bare number is refused, because those disagree on its unit.
+fn mebibytes(text: &str) -> Result<u64> {
+    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let unit: u32 = match text[digits.len()..].to_ascii_lowercase().as_str() {
+        "m" | "mb" | "mib" => 1,
+        "g" | "gb" | "gib" => 1 << 10,
+        "t" | "tb" | "tib" => 1 << 20,
+        _ => bail!("use a number and a unit, such as 512M or 4G"),
+    };
+    let size = digits.trim_end().parse::<f64>().context("use a number and a unit, such as 512M or 4G")?
+        * f64::from(unit);
+    ensure!(size >= 1.0 && size.fract() == 0.0, "use a positive, whole number of MiB");
+    Ok(size as u64)
+}
+
+fn gibibytes(text: &str) -> Result<u64> {
+    let size = mebibytes(text)?;
+    ensure!(size.is_multiple_of(1024), "use a whole number of GiB, such as 30G");
+    Ok(size / 1024)
+}
+
 /// Returns when the servers are running.
 pub fn run(arguments: Launch) -> Result<()> {
     operator::runtime()?.block_on(arguments.launch())
@@ -108,6 +138,9 @@ impl Launch {
         (launch.key, launch.user_data) = (key, user_data.unwrap_or_default());
         (launch.flavor, launch.security_groups) = (self.flavor.clone(), self.security_group.clone());
         launch.ssh = self.wants_ssh() && self.is_reachable(&cloud).await?;
+        launch.size.vcpus = self.cpus;
+        launch.size.memory_mib = self.memory;
+        launch.size.disk_gib = self.disk;
         launch.count = self.count;
         launch.highly_available = self.ha;
         launch.uefi = self.uefi;

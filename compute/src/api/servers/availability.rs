@@ -6,6 +6,7 @@ use crate::Compute;
 use crate::clients::Acting;
 use crate::clients::volumes::{Pool, Volumes};
 use crate::model::devices::{NewVolume, VolumeMapping};
+use crate::model::hardware::Disc;
 use crate::model::recovery::{check_no_local_data, refusal, turns_on};
 use crate::model::server::Server;
 use crate::model::{Metadata, gibibytes, hardware};
@@ -15,11 +16,11 @@ pub async fn store_root(compute: &Compute, server: &mut Server) -> Result<()> {
     if server.details.root.is_none() {
         return Ok(());
     }
-    move_root_to_volume(server)?;
+    let added = move_root_to_volume(server)?;
     let named = server.details.image_properties.get("cinder_img_volume_type").cloned();
     let kind = store_type(compute, server, named).await?;
-    if let Some(new) = server.details.volumes.first_mut().and_then(|root| root.new.as_mut()) {
-        new.volume_type = Some(kind);
+    for new in server.details.volumes[..added].iter_mut().filter_map(|mapping| mapping.new.as_mut()) {
+        new.volume_type = Some(kind.clone());
     }
     Ok(())
 }
@@ -56,20 +57,28 @@ pub async fn prepare(compute: &Compute, server: &mut Server) -> Result<()> {
     Ok(())
 }
 
-fn move_root_to_volume(server: &mut Server) -> Result<()> {
+/// Returns the number of mappings that it has put first. An ISO image becomes a CD, which boots after an empty root volume.
+fn move_root_to_volume(server: &mut Server) -> Result<usize> {
     let details = &mut server.details.0;
-    let least = details.image_properties.get("min_disk").and_then(|text| text.parse().ok());
-    let size = gibibytes(details.root_size(&details.flavor)).max(least.unwrap_or(1));
-    let Some(root) = details.root.take() else { return Ok(()) };
-    if root.is_iso() {
-        return Err(cannot_store(
-            server,
-            "an ISO image installs to a local disk. Map a cdrom volume and a root volume",
-        ));
+    let least = details.image_properties.get("min_disk").and_then(|text| text.parse().ok()).unwrap_or(1);
+    let size = gibibytes(details.root_size(&details.flavor)).max(least);
+    let Some(root) = details.root.take() else { return Ok(0) };
+    let image = server.image_id.take();
+    if !root.is_iso() {
+        details.volumes.insert(0, VolumeMapping::new_root(NewVolume { size, image, ..NewVolume::default() }));
+        return Ok(1);
     }
-    let new = NewVolume { size, image: server.image_id.take(), ..NewVolume::default() };
-    details.volumes.insert(0, VolumeMapping::new_root(new));
-    Ok(())
+
+    let disk = VolumeMapping::new_root(NewVolume { size, ..NewVolume::default() });
+    let installer = VolumeMapping {
+        device: details.free_device()?,
+        new: Some(NewVolume { size: gibibytes(root.virtual_size).max(least), image, ..NewVolume::default() }),
+        delete_on_termination: true,
+        disc: Some(Disc { bus: None, boot_index: Some(1) }),
+        ..VolumeMapping::empty()
+    };
+    details.volumes.splice(..0, [disk, installer]);
+    Ok(2)
 }
 
 /// Keeps the type that the request or its image names, or the default. Otherwise takes the first that fits.

@@ -242,7 +242,8 @@ async fn template(
         return Err(Error::invalid("A hostname cannot be given to more than one server."));
     }
     let (project, mut db) = (call.project()?, compute.db.read().await?);
-    let mut details = Details::new(referenced(flavors::visible(&mut db, call, &new.flavor.id()).await)?);
+    let flavor = referenced(flavors::visible_or_custom(&mut db, call, &new.flavor.id()).await)?;
+    let mut details = Details::new(flavor);
     check_flavor(&details.flavor)?;
     if let Some(name) = &new.key_name {
         details.key =
@@ -282,6 +283,7 @@ async fn template(
         availability::store_root(compute, &mut server).await?;
     }
     availability::prepare(compute, &mut server).await?;
+    flavors::check_custom(&mut *compute.db.read().await?, call, &server, &server.details.flavor).await?;
     let groups = new.security_groups.unwrap_or_default();
     let requested = nics::Request { networks: new.networks, groups, is_many };
     server.details.nics = restore::resolve_nics(compute, call, requested, &saved).await?;

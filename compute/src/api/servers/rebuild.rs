@@ -329,7 +329,8 @@ pub async fn resize(request: &Request) -> Result<Response> {
     let mut edit = request.edit().await?;
     let (db, server) = (&mut edit.db, &mut edit.server);
     admit(server, Verb::Resize)?;
-    let flavor = referenced(flavors::visible(db, call, &new.flavor.id()).await)?;
+    let flavor = referenced(flavors::visible_or_custom(db, call, &new.flavor.id()).await)?;
+    flavors::check_custom(db, call, server, &flavor).await?;
     let more = [("cores", flavor.vcpus - server.vcpus), ("ram", flavor.memory_mib - server.memory_mib)];
     QUOTAS.check(db, &server.project_id, &more).await?;
     check_new_flavor(server, &flavor)?;

@@ -34,7 +34,13 @@ fn name_of<'a, T>(id: &'a str, all: &'a [T], identify: fn(&T) -> [&str; 2]) -> &
 }
 
 pub(super) fn launch(mut command: String, options: &Options, input: &Input) -> String {
-    command += &option("flavor", name_of(input.text("flavorRef"), &options.flavors, |it| [&it.id, &it.name]));
+    if !input.text("flavorRef").is_empty() {
+        command +=
+            &option("flavor", name_of(input.text("flavorRef"), &options.flavors, |it| [&it.id, &it.name]));
+    }
+    for (name, unit) in [("cpus", ""), ("memory", "M"), ("disk", "G")] {
+        command.extend(input.number(name).map(|number| option(name, &format!("{number}{unit}"))));
+    }
     match key(input) {
         Some(Key::Pair(name)) => command += &option("key-name", &name),
         Some(Key::Public(text)) => command += &file_option("key", &text),

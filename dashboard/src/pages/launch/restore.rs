@@ -10,7 +10,7 @@ use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::i18n::t;
-use crate::pages::flavors::{FLAVORS, Flavor};
+use crate::pages::flavors::{FLAVORS, Flavor, choice};
 use crate::pages::images::IMAGES;
 use crate::pages::servers::SERVERS;
 use crate::ui::{Choice, Done, Field, Form};
@@ -57,11 +57,16 @@ pub async fn form(cx: &Context, image: &Id) -> Result<Option<Form>> {
     let Ok(recorded) = serde_json::from_str::<Recorded>(&backup.kodiak_server) else { return Ok(None) };
 
     let cloud = cloud(cx, cx.project());
-    let (flavors, mut networks) =
-        tokio::try_join!(FLAVORS.all::<Flavor>(cx, &[]), cloud.networks().err_into::<Error>())?;
+    let (flavors, custom, mut networks) = tokio::try_join!(
+        FLAVORS.all::<Flavor>(cx, &[]),
+        cloud.custom_flavor(&recorded.flavor).err_into::<Error>(),
+        cloud.networks().err_into::<Error>(),
+    )?;
     let flavors = Flavor::sorted(flavors);
+    let custom = custom.map(|it| choice(&it.id, &it.name, [it.vcpus, it.ram, it.disk]));
     // If the server's flavor is gone, the user must choose one.
-    let flavors = std::iter::once(Choice::new("", "–")).chain(flavors.iter().map(Flavor::choice));
+    let flavors =
+        std::iter::once(Choice::new("", "–")).chain(custom).chain(flavors.iter().map(Flavor::choice));
     networks.sort_by_key(|it| recorded.networks.iter().position(|id| *id == it.id).unwrap_or(usize::MAX));
     let networks: Vec<Choice> =
         networks.into_iter().map(|it| Choice::from(&Named { id: Id(it.id), name: it.name })).collect();
