@@ -117,6 +117,8 @@ impl Code {
             code: self.name.into(),
             message: message.into(),
             procedure: format!("{MANUAL_PATH}#{}", self.name),
+            node: None,
+            subject: None,
         }
     }
 }
@@ -130,6 +132,13 @@ pub struct Finding {
     pub message: String,
     /// The section of the manual that says what to do.
     pub procedure: String,
+    /// The node that it concerns, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// What else it concerns, such as a device's name or a server's ID. Alerts recognise a finding by its code, node and
+    /// subject, because its message changes. Releases up to 0.4.0 send neither.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
 }
 
 impl Finding {
@@ -139,7 +148,15 @@ impl Finding {
 
     /// Makes a sentence of what a node says about itself.
     pub(crate) fn on_node(&self, node: &str) -> Finding {
-        Finding { message: format!("Node {node}: {}.", self.message), ..self.clone() }
+        Finding { message: format!("Node {node}: {}.", self.message), ..self.clone() }.of_node(node)
+    }
+
+    pub(crate) fn of_node(self, node: &str) -> Finding {
+        Finding { node: Some(node.to_owned()), ..self }
+    }
+
+    pub(crate) fn about(self, subject: impl Into<String>) -> Finding {
+        Finding { subject: Some(subject.into()), ..self }
     }
 
     /// The Markdown text of the procedure.

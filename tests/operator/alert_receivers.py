@@ -87,12 +87,13 @@ class MailSession(socketserver.StreamRequestHandler):
 
 
 class Webhook(ThreadingHTTPServer):
-    """Responds with `status`."""
+    """Responds with `status`, except to the nodes in `refused`."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), WebhookRequest)
         self.url = f"http://127.0.0.1:{self.server_port}/secret-path"
         self.status = 200
+        self.refused: set[str] = set()
         self.alerts: list[Any] = []
         self.authorizations: set[str] = set()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
@@ -117,7 +118,7 @@ class WebhookRequest(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         alert = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
-        status = self.server.status
+        status = 503 if alert["node"] in self.server.refused else self.server.status
         self.server.authorizations.add(self.headers.get("Authorization", ""))
         if status == 200:
             self.server.alerts.append(alert)

@@ -246,6 +246,21 @@ def test_a_node_that_reached_nobody_does_not_accuse_the_others_later(new_node, w
     assert not webhook.history("no-quorum")
 
 
+def test_a_sender_that_cannot_deliver_hands_over_until_one_can(new_node, webhook):
+    nodes = Cluster(new_node).grow(3)
+    nodes[0].cli("config", "set", "alerts.delay", 2, "alerts.webhook.url", webhook.url)
+    repair = break_settings(nodes[2])
+    webhook.wait_for("settings-not-applied", "n3", "began")
+
+    sender = sender_of(nodes, webhook)
+    able = [node for node in nodes if node is not sender][-1]
+    webhook.refused = {node.name for node in nodes if node is not able}
+    repair()
+    webhook.wait_for("settings-not-applied", "n3", "began", "ended")
+    assert sender_of(nodes, webhook) is able
+    clears(able, "alerts-failing")
+
+
 def test_the_guide_shows_what_is_printed_and_sent(new_node):
     nodes = Cluster(new_node).grow(3)
     heading = "Send findings by mail"

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ffi::{CString, c_int, c_void};
 use std::ptr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use kodiak_service::{Error, Result};
@@ -32,6 +33,9 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Libvirt {
     uri: String,
     current: Arc<Mutex<Option<Connection>>>,
+    /// A probe never waits for long calls: they are limited for each connection, and libvirtd has priority workers for its call.
+    for_probes: Arc<tokio::sync::Mutex<Option<Connection>>>,
+    has_responded: Arc<AtomicBool>,
 }
 
 /// An open connection.
@@ -52,7 +56,12 @@ impl Libvirt {
     pub fn new(uri: String) -> Result<Libvirt> {
         // Otherwise libvirt prints every error to standard error, including expected ones.
         virt::error::clear_error_callback();
-        Ok(Libvirt { uri, current: Arc::default() })
+        Ok(Libvirt {
+            uri,
+            current: Arc::default(),
+            for_probes: Arc::default(),
+            has_responded: Arc::default(),
+        })
     }
 
     pub async fn connect(&self) -> Result<Connection> {
@@ -60,16 +69,30 @@ impl Libvirt {
         blocking(move || reuse_or_open(&mut current.lock(), &uri)).await
     }
 
-    /// Fails if libvirtd is gone. One that is only slow passes, because its host must not be evacuated for that.
+    /// Fails if libvirtd is gone, or has not responded since the previous probe. Its host then misses a heartbeat.
+    ///
+    /// A late response counts for the next probe, so a slow libvirtd keeps its host up.
     pub(super) async fn probe(&self) -> Result<()> {
         let uri = self.uri.clone();
-        let current = self.current.clone();
-        // A libvirtd that hangs holds the lock, and must not collect a thread for each probe.
-        let probe = blocking(move || match current.try_lock_for(PROBE_TIMEOUT) {
-            Some(mut current) => reuse_or_open(&mut current, &uri).map(drop),
-            None => Ok(()),
-        });
-        tokio::time::timeout(PROBE_TIMEOUT, probe).await.unwrap_or(Ok(()))
+        let has_responded = self.has_responded.clone();
+        let call = async {
+            // A call that hangs keeps this lock, so later probes take no thread.
+            let mut connection = self.for_probes.clone().lock_owned().await;
+            blocking(move || {
+                let result = reuse_or_open(&mut connection, &uri).map(drop);
+                has_responded.store(result.is_ok(), Ordering::Relaxed);
+                result
+            })
+            .await
+        };
+
+        let result = tokio::time::timeout(PROBE_TIMEOUT, call).await;
+        let has_responded = self.has_responded.swap(false, Ordering::Relaxed);
+        match result {
+            Ok(result) => result,
+            Err(_) if has_responded => Ok(()),
+            Err(_) => Err(Error::Unavailable("libvirtd does not respond.".into())),
+        }
     }
 
     /// A connection for one long call. libvirtd limits the calls in progress on each connection.

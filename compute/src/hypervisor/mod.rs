@@ -268,12 +268,9 @@ impl Hypervisor {
         self.0.driver
     }
 
-    /// The machine's resources. It does not start the host, and fails if the libvirtd of a running host is gone.
+    /// The machine's resources. It does not start the host, and fails if the libvirtd of a running host is gone or hangs.
     pub async fn inventory(&self) -> Result<Inventory> {
         self.0.read_version().await?;
-        if self.0.instance().is_some() {
-            self.0.libvirt.probe().await?;
-        }
         self.describe_machine().await
     }
 
@@ -346,7 +343,11 @@ impl Inner {
         self.libvirt.connect().await
     }
 
+    /// The probe comes first, because any other call would wait for as long as libvirtd hangs.
     async fn read_version(&self) -> Result<()> {
+        if self.is_real() && self.instance().is_some() {
+            self.libvirt.probe().await?;
+        }
         if self.version.load(Ordering::Relaxed) == 0
             && let Some(libvirt) = self.connect_if_running().await?
         {

@@ -1,10 +1,10 @@
 //! Whether the highly available servers run, and whether they would restart if their host failed.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use futures_util::future::BoxFuture;
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Connection, Database, Select};
+use kodiak_service::db::{Connection, Database, Select, rows};
 use kodiak_service::{Error, Result, heartbeat, values};
 
 use super::moves::check_fence;
@@ -12,7 +12,7 @@ use super::recovery::{are_most_silent, is_ending, marked};
 use crate::model::guest::{PowerState, ServerId};
 use crate::model::host::{Role, Service};
 use crate::model::migration::MigrationKind;
-use crate::model::recovery::stays_stopped;
+use crate::model::recovery::{Recovery, stays_stopped};
 use crate::model::server::Server;
 use crate::model::state::{TaskState, VmState};
 use crate::scheduler::forecast::{Evacuee, Forecast};
@@ -26,7 +26,7 @@ const EXPLAINED: usize = 20;
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Availability {
-    /// The number that should run. Those that their owners have stopped do not count.
+    /// The number that should run. Those that their owners have stopped do not count, and neither do failed launches.
     pub expected: usize,
     /// How many of those do not run.
     pub down: usize,
@@ -36,6 +36,10 @@ pub struct Availability {
     pub has_stranded_servers: bool,
     /// The hosts that are up, and have a server that would not restart elsewhere.
     pub needed_hosts: Vec<NeededHost>,
+    /// The nodes whose own hypervisors are up, and have a server that should run.
+    pub nodes: BTreeSet<String>,
+    /// How often the simulation has put a host through the scheduler's filters, which is most of its work.
+    pub(crate) examined_hosts: usize,
 }
 
 /// Why a server does not run, or would not restart.
@@ -66,8 +70,10 @@ pub struct NeededHost {
 struct Guest {
     id: ServerId,
     name: String,
-    /// Its place in the order of recovery.
+    /// Its place in the order of recovery, unless it is delayed.
     turn: (bool, Timestamp),
+    /// Recovery must first end its action, or wait for a pause. The other servers take their places meanwhile.
+    is_delayed: bool,
     should_run: bool,
     /// Why it does not run, whatever the state of its host.
     problem: Option<String>,
@@ -78,7 +84,7 @@ struct Guest {
 }
 
 impl Guest {
-    fn of(server: Server) -> Guest {
+    fn of(server: Server, busy: &HashSet<ServerId>) -> Guest {
         let is_resuming = server.details.resume.as_ref().is_some_and(|resume| {
             server.vm_state == VmState::Shelved
                 && resume.action == server.details.actions
@@ -90,7 +96,9 @@ impl Guest {
             id: server.id.clone(),
             name: server.name.clone(),
             turn: (server.vm_state != VmState::Active, server.created_at),
-            should_run: is_resuming || !is_ending && !stays_stopped(&server),
+            is_delayed: busy.contains(&server.id) || Recovery::next(&server).is_none(),
+            should_run: is_resuming
+                || !is_ending && !stays_stopped(&server) && !server.has_failed_to_launch(),
             problem: problem(&server),
             refusal: fence.and_then(Result::err).map(|error| error.to_string()),
             evacuee: Evacuee::of(server).filter(|_| !is_ending),
@@ -129,6 +137,9 @@ fn problem(server: &Server) -> Option<String> {
 
 /// The highly available servers among these, in the order of recovery.
 async fn guests(db: &mut Connection, select: Select<Server>) -> Result<Vec<Guest>> {
+    let busy = rows(db, "SELECT server_id FROM compute_actions WHERE job_id > ''", values![]).await?;
+    let busy = busy.iter().map(|row| row.get("server_id")).collect::<Result<HashSet<ServerId>, _>>()?;
+
     let mut guests = Vec::new();
     let mut last = String::new();
     loop {
@@ -136,9 +147,10 @@ async fn guests(db: &mut Connection, select: Select<Server>) -> Result<Vec<Guest
         let batch = batch.all(db).await?;
         let Some(server) = batch.last() else { break };
         last = server.id.to_string();
-        guests.extend(batch.into_iter().filter(|it| it.details.is_highly_available()).map(Guest::of));
+        let servers = batch.into_iter().filter(|it| it.details.is_highly_available());
+        guests.extend(servers.map(|server| Guest::of(server, &busy)));
     }
-    guests.sort_by_key(|guest| guest.turn);
+    guests.sort_by_key(|guest| (guest.is_delayed, guest.turn));
     Ok(guests)
 }
 
@@ -207,13 +219,25 @@ impl Simulation {
         guests: &[&Guest],
         counts: impl Fn(&Guest) -> bool,
     ) -> Option<ServerProblem> {
-        let problem = match self.obstacle(host) {
-            Some(obstacle) => guests.iter().find(|guest| counts(guest)).map(|it| it.with(obstacle.into())),
-            None => guests.iter().find_map(|guest| {
-                let reason = self.evacuate(guest).err()?;
-                counts(guest).then(|| guest.with(reason))
-            }),
-        };
+        if let Some(obstacle) = self.obstacle(host) {
+            return guests.iter().find(|guest| counts(guest)).map(|it| it.with(obstacle.into()));
+        }
+        let problem = self.try_order(guests, &counts);
+        if problem.is_some() || guests.iter().all(|guest| !guest.is_delayed) {
+            return problem;
+        }
+
+        // The delays may be over when the failure is noticed.
+        let mut undelayed = guests.to_vec();
+        undelayed.sort_by_key(|guest| guest.turn);
+        self.try_order(&undelayed, &counts)
+    }
+
+    fn try_order(&mut self, guests: &[&Guest], counts: impl Fn(&Guest) -> bool) -> Option<ServerProblem> {
+        let problem = guests.iter().find_map(|guest| {
+            let reason = self.evacuate(guest).err()?;
+            counts(guest).then(|| guest.with(reason))
+        });
         self.forecast.undo();
         problem
     }
@@ -259,11 +283,14 @@ impl Simulation {
         self.explanations_left = EXPLAINED;
         for (host, guests) in by_host {
             let Some(node) = self.running(host).map(|service| service.node.clone()) else { continue };
+            if guests.iter().any(|guest| guest.should_run) {
+                result.nodes.extend(node.clone());
+            }
             if let Some(server) = self.fail(host, &guests, |guest| guest.should_run) {
                 result.needed_hosts.push(NeededHost { name: host.to_owned(), node, server });
             }
         }
-        result
+        Availability { examined_hosts: self.forecast.examined_hosts(), ..result }
     }
 }
 
@@ -278,7 +305,10 @@ pub fn availability(database: &Database) -> BoxFuture<'_, Result<Availability>> 
         let simulation = Simulation::load(&mut db, &guests).await?;
         drop(db);
 
-        tokio::task::spawn_blocking(move || simulation.assess(&guests)).await.map_err(Error::internal)
+        let assessment = tokio::task::spawn_blocking(move || simulation.assess(&guests));
+        let found = assessment.await.map_err(Error::internal)?;
+        tracing::debug!(servers = found.expected, found.examined_hosts, "simulated the failure of each host");
+        Ok(found)
     })
 }
 

@@ -14,6 +14,7 @@ use crate::agent::order::POWER_INTERVAL;
 use crate::agent::{Agent, Guests};
 use crate::conductor::leftovers;
 use crate::model::action::{Action, Failure, Ticket};
+use crate::model::guest::PowerState;
 use crate::model::host::{Report, Role, Service};
 use crate::{remote, store};
 
@@ -43,7 +44,11 @@ impl Compute {
     pub(super) async fn watch_local_guests(self, agent: Agent, stop: watch::Receiver<bool>) {
         let guests = Mutex::new(Guests::default());
         let compare = || async {
-            self.compare_guests(&agent, &mut *guests.lock().await, Duration::ZERO).await.map(drop)
+            let guests = &mut *guests.lock().await;
+            let compared = self.compare_guests(&agent, guests, Duration::ZERO).await;
+            let running = guests.states.values().filter(|power| **power == PowerState::Running).count();
+            metrics::gauge!("kodiak_compute_running_guests").set(running as f64);
+            compared.map(drop)
         };
         every("compute power states", POWER_INTERVAL, stop, compare).await;
     }

@@ -44,7 +44,7 @@ pub fn risks(database: &Database) -> BoxFuture<'_, Result<Risks>> {
         let scheduled = Select::<Server>::new().and("deleted = 0 AND details LIKE ?", values![pattern]);
         let mut servers = scheduled.all(&mut db).await?;
         // A shelved server does not change.
-        servers.retain(|server| server.vm_state != VmState::Shelved);
+        servers.retain(|server| server.vm_state != VmState::Shelved && !server.has_failed_to_launch());
         for batch in servers.chunks(BATCH) {
             let backups = newest_backups(&mut db, batch).await?;
             for server in batch {

@@ -150,10 +150,10 @@ pub async fn begin(
         require(db, server, verb, capability).await?;
     }
     // An error can interrupt a resize. The way out of the error keeps the flavor and disks that the guest has.
-    if has_interrupted_resize(server)
-        && transition.task.is_some()
-        && !matches!(verb, Verb::Delete | Verb::RevertResize | Verb::Recover)
-    {
+    let awaits_confirmation = server.details.restart.as_ref().is_none_or(|it| it.state == VmState::Resized);
+    let keeps_resize =
+        matches!(verb, Verb::Delete | Verb::RevertResize) || verb == Verb::Recover && awaits_confirmation;
+    if has_interrupted_resize(server) && transition.task.is_some() && !keeps_resize {
         steps = plan::keep_current_disks(server, verb, steps);
     }
     steps.extend(transition.end.map(|state| Step::Apply(Change::State(state))));
@@ -263,7 +263,7 @@ pub async fn resume(db: &mut Write, queue: &Queue, ticket: &Ticket, outcome: Out
         }
         (Err(failure), step) => {
             if !action.progress.abandoned {
-                Restart::follow(&mut server, action.task_state, &failure);
+                Restart::follow(&mut server, action, &failure);
             }
             fail(action, failure, step.is_on_host() || server.details.moving.is_some());
         }

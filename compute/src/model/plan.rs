@@ -200,7 +200,8 @@ pub fn reboot(server: &Server, hard: bool) -> Vec<Step> {
 /// Starts a guest that was lost, and returns its server to `state`.
 pub fn recover(state: VmState) -> Vec<Step> {
     let pause = (state == VmState::Paused).then_some(Guest(Command::Pause));
-    [vec![OnFailure(vec![ERROR])], start(), Vec::from_iter(pause), vec![Apply(Change::State(state))]].concat()
+    let boot = start_unless(state == VmState::Stopped);
+    [vec![OnFailure(vec![ERROR])], boot, Vec::from_iter(pause), vec![Apply(Change::State(state))]].concat()
 }
 
 /// Repeats the `failed` step of a build or an unshelve on another host, which may have the remains of an earlier placement.
@@ -269,7 +270,6 @@ pub struct NewRoot {
 /// Without an image, only the guest's first-boot data is renewed.
 pub fn rebuild(server: &Server, new: Option<NewRoot>) -> Vec<Step> {
     let mut steps = vec![OnFailure(vec![ERROR])];
-    let mut last = None;
     match (new, server.details.root_volume()) {
         (None, _) => steps.push(shut_down(server)),
         (Some(NewRoot { image, properties }), None) => {
@@ -282,13 +282,13 @@ pub fn rebuild(server: &Server, new: Option<NewRoot>) -> Vec<Step> {
             steps.extend([shut_down(server), Guest(Command::Destroy), disconnect]);
             steps.extend([Conductor(reimage), Apply(Change::ImageProperties(properties))]);
             steps.extend(connect(root));
-            last = Some(complete(root));
+            steps.push(complete(root));
         }
     }
     let held = server.details.volumes.iter().filter(|mapping| mapping.is_held());
     steps.extend(held.flat_map(disk_plan::reconnect));
     steps.push(Apply(Change::Rescue(None)));
-    [steps, start_unless(server.vm_state == VmState::Stopped), Vec::from_iter(last)].concat()
+    [steps, start_unless(server.vm_state == VmState::Stopped)].concat()
 }
 
 pub fn resize(server: &Server) -> Vec<Step> {

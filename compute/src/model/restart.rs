@@ -8,7 +8,7 @@ use std::time::Duration;
 use kodiak_service::clock::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::action::Failure;
+use super::action::{Action, Failure};
 use super::server::Server;
 use super::state::{TaskState, Verb, VmState};
 
@@ -60,15 +60,24 @@ impl Restart {
             }
     }
 
-    /// Turns a reboot or the end of a live migration into a restart, if it could not start the guest for lack of a disk.
-    pub fn follow(server: &mut Server, task: Option<TaskState>, failure: &Failure) {
-        let state = match task {
-            Some(TaskState::Rebooting | TaskState::RebootingHard) => VmState::Active,
-            Some(TaskState::Migrating) => server.vm_state,
-            _ => return,
+    /// Turns an action into a restart, if it ends in the error state because a disk was missing when it started the guest.
+    ///
+    /// A rebuild has written its disks by then. A resize or rescue is given up, and the server returns to its earlier state.
+    pub fn follow(server: &mut Server, action: &Action, failure: &Failure) {
+        use TaskState::{
+            Migrating, Rebooting, RebootingHard, Rebuilding, Rescuing, ResizeReverting, Resizing, Unrescuing,
         };
         let is_settled = server.details.moving.is_none() && server.details.resize.is_none();
-        if is_settled && state != VmState::Error && failure.message.contains(UNREACHABLE_DISK) {
+        let state = match action.task_state {
+            // An evacuation is not settled. `manager::recovery` repeats that.
+            Some(Rebooting | RebootingHard | Rebuilding | Unrescuing) if is_settled => VmState::Active,
+            Some(Migrating | Rescuing) if is_settled => server.vm_state,
+            // The first failure of a resize only starts the way back to the old flavor and host.
+            Some(Resizing) if action.failure.is_some() => VmState::Active,
+            Some(ResizeReverting) => VmState::Active,
+            _ => return,
+        };
+        if state != VmState::Error && failure.message.contains(UNREACHABLE_DISK) {
             server.details.restart = Some(Restart::new(state, server.details.actions));
         }
     }

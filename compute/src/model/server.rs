@@ -391,6 +391,11 @@ impl Server {
         State { vm: self.vm_state, task: self.task_state, resized_while_stopped }
     }
 
+    /// Whether its build has failed. Such a server has no data, and only its owner can do anything about it.
+    pub fn has_failed_to_launch(&self) -> bool {
+        self.vm_state == VmState::Error && self.launched_at.is_none()
+    }
+
     /// Brings the derived columns up to date.
     pub fn derive(&mut self) {
         self.status = self.state().status();

@@ -3,6 +3,7 @@
 //! It runs the scheduler's own filters and weights over a copy of the hosts. The scheduler is greedy, so the caller
 //! passes the servers in the order in which recovery takes them.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 
 use kodiak_service::db::{Connection, Select, rows};
@@ -80,6 +81,7 @@ pub struct Forecast {
     groups: HashMap<GroupId, ServerGroup>,
     members: HashMap<GroupId, Vec<ServerId>>,
     placed: Vec<Placed>,
+    examined_hosts: Cell<usize>,
 }
 
 /// The scheduler's last choice is a host without a session, but an evacuation would wait for it.
@@ -126,6 +128,11 @@ impl Forecast {
 
     pub fn hosts(&self) -> &[HostState] {
         &self.hosts
+    }
+
+    /// How often the evacuations so far have put a host through the filters.
+    pub fn examined_hosts(&self) -> usize {
+        self.examined_hosts.get()
     }
 
     /// Claims the host that the scheduler would choose, and returns its name.
@@ -197,7 +204,10 @@ impl Forecast {
 
     /// Decides as [`choose`] does. Among the hosts without a member of the group, only the first that passes can win.
     fn best(&self, request: &Request) -> Option<usize> {
-        let passes = |index: &usize| request.passes(&self.hosts[*index]);
+        let passes = |index: &usize| {
+            self.examined_hosts.update(|count| count + 1);
+            request.passes(&self.hosts[*index])
+        };
         let named = request.member_hosts.iter().chain(&request.same_hosts);
         let named = named.filter_map(|name| self.index.get(name).copied());
         let named: BTreeSet<usize> = named.filter(|index| takes_servers(&self.hosts[*index])).collect();

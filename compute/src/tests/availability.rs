@@ -11,12 +11,12 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
-use tokio::time::Instant;
 
-use super::cloud::{ADMIN, ALICE, Cloud, sqlite};
+use super::cloud::{ADMIN, ALICE, Cloud, merged, sqlite};
 use super::hosts::on_hosts;
-use super::recovery::{lose, marked, ready, round};
+use super::recovery::{age, lose, marked, ready, round};
 use crate::manager::availability::can_fail_over;
+use crate::model::backup::SCHEDULE;
 use crate::model::flavor::Flavor;
 use crate::model::guest::{Inventory, PowerState, ServerId};
 use crate::model::host::{Allocation, Report, Role};
@@ -193,21 +193,67 @@ async fn the_forecast_names_the_servers_that_recovery_cannot_place() {
     .await;
 }
 
+/// A look at every host for each server would not end within the timeout of `kodiak status` in a large cloud.
 #[tokio::test]
-#[ignore = "a measurement"]
-async fn a_large_cloud_is_assessed_within_the_timeout_of_the_status() {
+async fn the_simulation_examines_few_hosts_for_each_server() {
+    const HOSTS: usize = 100;
     let (_folder, db) = sqlite().await;
     let cloud = Cloud::without_workers(db, Settings::default()).await;
-    build(&cloud, 1, 1000, 10).await;
+    build(&cloud, 1, HOSTS, 4).await;
     let mut db = cloud.compute.db.write().await.unwrap();
     execute(&mut db, "UPDATE compute_services SET updated_at = $1", values![Timestamp::now()]).await.unwrap();
     db.commit().await.unwrap();
 
-    let begun = Instant::now();
-    let found = assess(&cloud).await;
-    println!("{} servers, {} needed hosts: {:?}", found.expected, found.needed_hosts.len(), begun.elapsed());
-    assert!(begun.elapsed() < Duration::from_secs(4));
+    let Availability { expected, examined_hosts, .. } = assess(&cloud).await;
+    assert!(
+        (expected / 2..expected * HOSTS / 10).contains(&examined_hosts),
+        "{examined_hosts} for {expected}"
+    );
     cloud.end().await;
+}
+
+#[tokio::test]
+async fn a_failed_launch_is_no_finding() {
+    on_hosts(&[], async |cloud| {
+        cloud.lift_quotas().await;
+        let metadata = json!({ HA_ENABLED: "True", SCHEDULE: "daily=7" });
+        let order = cloud.order(json!({ "flavorRef": "custom.9000000c.512m.1g", "metadata": metadata }));
+        let id = cloud.post(ALICE, "/v2.1/servers", order).await.id();
+        assert_eq!(cloud.settled(&id).await.vm_state, VmState::Error);
+        assert_down(cloud, 0, &[]).await;
+
+        let mut db = cloud.compute.db.write().await.unwrap();
+        let long_ago = Timestamp::now().before(Duration::from_secs(7 * 86_400));
+        execute(&mut db, "UPDATE compute_servers SET updated_at = $1", values![long_ago]).await.unwrap();
+        db.commit().await.unwrap();
+        assert!(crate::risks(&cloud.compute.db).await.unwrap().stopped_schedules.is_empty());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_with_an_action_gets_only_the_capacity_that_the_others_leave() {
+    on_hosts(&["h1"], async |cloud| {
+        cloud.lift_quotas().await;
+        // The other host has the memory for only one of these.
+        let large = || merged(marked("True"), json!({ "flavorRef": "custom.1c.40000000m.1g" }));
+        cloud.boot_on("local", json!({ "flavorRef": "custom.1c.40000000m.1g" })).await;
+        let busy = cloud.boot_on("h1", large()).await;
+        let stopped = cloud.boot_on("h1", large()).await;
+        cloud.act(&stopped, json!({ "os-stop": null })).await;
+        assert!(assess(cloud).await.needed_hosts.is_empty());
+
+        cloud.stop_host("h1").await;
+        let reboot = json!({ "reboot": { "type": "HARD" } });
+        cloud.post(ALICE, &format!("/v2.1/servers/{busy}/action"), reboot).await.ok();
+        assert_eq!(assess(cloud).await.needed_hosts[0].server.id, busy);
+
+        age(cloud, "h1").await;
+        round(cloud).await;
+        assert_eq!(cloud.settled(&stopped).await.host.as_deref(), Some("local"));
+        assert_down(cloud, 1, &["free memory"]).await;
+    })
+    .await;
 }
 
 /// Asserts how many servers should run, and that the reasons of those that do not contain these texts.

@@ -14,7 +14,7 @@ use super::moves::check_bindings;
 use super::recovery::{age, check, lose, marked, ready, round};
 use crate::manager::workflow;
 use crate::model::action::{Failure, Ticket};
-use crate::model::guest::PowerState;
+use crate::model::guest::{Command, PowerState};
 use crate::model::migration::Handover;
 use crate::model::plan::Step;
 use crate::model::restart::UNREACHABLE_DISK;
@@ -191,14 +191,81 @@ async fn a_reboot_is_repeated_only_if_it_failed_for_an_unreachable_disk() {
     .await;
 }
 
-/// Responds in place of a host that is disconnected.
+/// Responds in place of the disconnected hosts until the action ends. Each start finds no disk.
+async fn fail_each_start(cloud: &Cloud, id: &str) {
+    let next_step = async || {
+        let pending = store::actions::pending(&mut cloud.compute.db.read().await.unwrap(), &id.into()).await;
+        pending.unwrap().first().map(|action| action.progress.steps[0].job().clone())
+    };
+    while let Some(step) = until(&next_step, |step| step.as_ref().is_none_or(Step::is_on_host)).await {
+        let is_start = step == Step::Guest(Command::Start);
+        respond(cloud, id, if is_start { Err(Failure::new(UNREACHABLE_DISK)) } else { Ok(Vec::new()) }).await;
+    }
+}
+
+#[tokio::test]
+async fn a_rebuild_resize_or_rescue_that_finds_no_disk_ends_in_a_restart() {
+    let (_folder, db) = sqlite().await;
+    let settings = Settings { host_timeout: 3600, ..with_gateway() };
+    run_on(db, settings, async |cloud| {
+        cloud.add_host("h1").await;
+        cloud.add_host("h2").await;
+        cloud.set_service("local", json!({ "status": "disabled" })).await;
+        let resize = json!({ "resize": { "flavorRef": "custom.2c.512m.1g" } });
+        let rebuild = json!({ "rebuild": { "imageRef": cloud.image } });
+        let rescue = json!({ "rescue": null });
+        let mut cases = Vec::new();
+        for (fields, before, action, state) in [
+            (with_volume(), None, &rebuild, Active),
+            (marked("True"), None, &rebuild, Active),
+            (with_volume(), None, &resize, Active),
+            (with_volume(), None, &json!({ "migrate": null }), Active),
+            (with_volume(), Some(&resize), &json!({ "revertResize": null }), Active),
+            (with_volume(), None, &rescue, Active),
+            (with_volume(), Some(&json!({ "os-stop": null })), &rescue, Stopped),
+            (with_volume(), Some(&rescue), &json!({ "unrescue": null }), Active),
+        ] {
+            let id =
+                cloud.boot_on("h1", merged(fields, json!({ "networks": [{ "uuid": cloud.network }] }))).await;
+            if let Some(before) = before {
+                cloud.act(&id, before.clone()).await;
+            }
+            cases.push((id, action.clone(), state));
+        }
+
+        cloud.stop_host("h1").await;
+        cloud.stop_host("h2").await;
+        for (id, action, _) in &cases {
+            cloud.post(ADMIN, &format!("/v2.1/servers/{id}/action"), action.clone()).await.ok();
+            fail_each_start(cloud, id).await;
+            check(cloud, id, Error, "h1").await;
+        }
+
+        cloud.start_host("h1").await;
+        cloud.start_host("h2").await;
+        for (id, action, state) in cases {
+            attempt(cloud, &id).await;
+            let server = cloud.settled(&id).await;
+            assert_eq!((server.vm_state, server.vcpus), (state, 1), "{action}: {:?}", server.details.fault);
+            assert!(server.details.moving.is_none() && server.details.rescue.is_none(), "{action}");
+            check_bindings(cloud, &server, &action.to_string()).await;
+        }
+    })
+    .await;
+}
+
 async fn fail_command(cloud: &Cloud, id: &str, reason: &str) {
+    respond(cloud, id, Err(Failure::new(reason))).await;
+}
+
+/// Responds in place of a host that is disconnected.
+async fn respond(cloud: &Cloud, id: &str, outcome: workflow::Outcome) {
     let (mut db, queue) = (cloud.compute.db.write().await.unwrap(), &cloud.compute.queue);
     let action = store::actions::pending(&mut db, &id.into()).await.unwrap().remove(0);
     assert!(action.progress.steps.front().is_some_and(Step::is_on_host));
     queue.cancel(&mut db, action.job_id.as_ref().unwrap()).await.unwrap();
     let ticket = Ticket { server: id.into(), job: action.progress.jobs, action: action.id };
-    workflow::resume(&mut db, queue, &ticket, Err(Failure::new(reason))).await.unwrap();
+    workflow::resume(&mut db, queue, &ticket, outcome).await.unwrap();
     db.commit().await.unwrap();
 }
 

@@ -125,7 +125,8 @@ mod tests {
     use crate::finding::Code;
 
     fn alert(messages: impl Iterator<Item = String>) -> Alert {
-        let present = problems(&Vec::from_iter(messages.map(|it| Code::TRANSFER_FAILING.finding(it))));
+        let present =
+            problems(&Vec::from_iter(messages.map(|it| Code::TRANSFER_FAILING.finding(&it).about(it))));
         let mut ledger = Ledger::default();
         present.iter().for_each(|(key, it)| ledger.begin(key, it.clone(), Time(0), 0, Time(0)));
         let changes = ledger.news("mail", &present).into_iter().map(|(_, entry)| entry).collect();

@@ -111,7 +111,7 @@ impl Alerter {
         let response = {
             let mut state = self.state.lock();
             state.ledger.merge(theirs.ledger, Time::now());
-            let Standing { can_send, sender } = &mut state.standing;
+            let Standing { can_send, sender, .. } = &mut state.standing;
             if *can_send
                 && theirs.standing.names(caller)
                 && sender.as_deref().is_none_or(|known| caller < known)
@@ -131,35 +131,42 @@ impl Alerter {
         assess: impl Fn() -> Assessment,
     ) -> Infallible {
         let _resignation = Resignation(self);
-        let mut sender = None;
+        let mut sender = Sender::default();
         let mut assessment = None;
         loop {
             let current = settings();
             let Some(alerts) = current.alerts.as_ref().filter(|it| !Destination::all(it).is_empty()) else {
                 self.resign();
-                (sender, assessment) = (None, None);
+                (sender, assessment) = (Sender::default(), None);
                 sleep(MIN_INTERVAL).await;
                 continue;
             };
             self.state.lock().standing.can_send = true;
 
             // The election comes second, because another node may have taken over during a slow assessment.
-            let seen = match sender {
-                Some(_) => Some(self.observe(&mut assessment, &assess).await),
-                None => None,
+            let seen = match sender.is_elected() {
+                true => Some(self.observe(&mut assessment, &assess).await),
+                false => None,
             };
-            let responses = self.elect().await;
+            let others = self.elect().await;
             if !self.is_sender() {
-                (sender, assessment) = (None, None);
-                self.findings.lock().clear();
-            } else if let Some((sender, seen)) = sender.as_mut().zip(seen) {
+                assessment = None;
+                sender.stand_by(alerts, &self.state.lock().ledger);
+                *self.findings.lock() = sender.findings();
+            } else if let Some(seen) = seen {
                 // Otherwise the others have just returned, and the assessment is outdated.
-                if seen.view != View::Minority || self.is_minority(responses + 1) {
-                    self.send(sender, alerts, &seen).await;
+                if seen.view != View::Minority || self.is_minority(others.len() + 1) {
+                    self.send(&mut sender, alerts, &seen).await;
+                }
+                if sender.is_stuck(alerts) && self.state.lock().standing.hand_over(&others) {
+                    tracing::warn!(
+                        "another node takes over the alerts, because this one cannot deliver them"
+                    );
+                    sender.note_handover();
                 }
             } else {
                 tracing::info!("this node sends the alerts");
-                sender = Some(Sender::default());
+                sender.begin_term();
             }
 
             let resume = Instant::now() + interval(alerts);
@@ -225,8 +232,8 @@ impl Alerter {
         }
     }
 
-    /// Returns the number of members that have responded. While the sender responds, a node asks no other.
-    async fn elect(&self) -> usize {
+    /// Returns the members that have responded. While the sender responds, a node asks no other.
+    async fn elect(&self) -> BTreeMap<String, Standing> {
         let known = self.state.lock().standing.sender.clone().filter(|name| *name != self.node);
         let mut others = self.exchange(|member| known.as_ref() == Some(&member.name)).await;
         if !others.iter().any(|(name, standing)| standing.names(name)) {
@@ -236,7 +243,7 @@ impl Alerter {
 
         let standing = &mut self.state.lock().standing;
         standing.sender = election::elect(&self.node, standing, &others);
-        others.len()
+        others
     }
 
     /// Merges ledgers with the chosen members, and returns the standing of those that have responded.

@@ -13,10 +13,19 @@ use crate::config::settings::{AlertSettings, AlertSeverity};
 use crate::finding::{Code, Finding, Severity};
 
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
+/// One failure can be chance, and a new sender starts the tracker's waits again.
+const FAILURES_BEFORE_HANDOVER: u32 = 2;
+/// The least length of a term, in delays, after each handover. If no node reaches a destination, the terms must outlast the
+/// tracker's longest wait.
+const TERM_DELAYS: [u32; 4] = [2, 8, 32, 128];
 
-/// It exists while this node is the sender.
+/// Its failed attempts outlast a term, so that each node reports them once while the nodes take turns.
 #[derive(Default)]
 pub(super) struct Sender {
+    /// When this node became the sender, if it is.
+    elected: Option<Instant>,
+    /// Since its deliveries have begun to fail.
+    handovers: usize,
     tracker: Tracker,
     was_in_minority: bool,
     /// The last attempt of each destination.
@@ -43,6 +52,47 @@ impl Attempt {
 }
 
 impl Sender {
+    pub fn is_elected(&self) -> bool {
+        self.elected.is_some()
+    }
+
+    pub fn begin_term(&mut self) {
+        self.elected = Some(Instant::now());
+        self.tracker = Tracker::default();
+        self.was_in_minority = false;
+    }
+
+    /// For a round in which another node sends.
+    pub fn stand_by(&mut self, settings: &AlertSettings, ledger: &Ledger) {
+        self.elected = None;
+        self.forget_outdated_failures(settings, ledger);
+    }
+
+    /// Whether another node should try, because a destination keeps failing in this term.
+    pub fn is_stuck(&self, settings: &AlertSettings) -> bool {
+        let Some(elected) = self.elected else { return false };
+        let delays = TERM_DELAYS[self.handovers.min(TERM_DELAYS.len() - 1)];
+        elected.elapsed() >= Duration::from_secs(settings.delay) * delays
+            && self.attempts.values().any(|it| it.failures >= FAILURES_BEFORE_HANDOVER && it.at >= elected)
+    }
+
+    pub fn note_handover(&mut self) {
+        self.elected = None;
+        self.handovers += 1;
+    }
+
+    fn forget_outdated_failures(&mut self, settings: &AlertSettings, ledger: &Ledger) {
+        let text = serde_json::json!(settings).to_string();
+        if std::mem::replace(&mut self.settings, text) != self.settings {
+            self.attempts.clear();
+        }
+        // Nothing can fail where nothing waits, as after another sender has delivered it.
+        self.attempts.retain(|name, attempt| attempt.failures == 0 || ledger.has_news(name));
+        if self.attempts.values().all(|attempt| attempt.failures == 0) {
+            self.handovers = 0;
+        }
+    }
+
     /// Sends what is due, and returns the new ledger.
     pub async fn act(
         &mut self,
@@ -54,10 +104,6 @@ impl Sender {
         let is_in_minority = seen.view == View::Minority;
         if std::mem::replace(&mut self.was_in_minority, is_in_minority) && !is_in_minority {
             self.tracker = Tracker::default();
-        }
-        let text = serde_json::json!(settings).to_string();
-        if std::mem::replace(&mut self.settings, text) != self.settings {
-            self.attempts.clear();
         }
 
         let mut ledger = old.clone();
@@ -76,8 +122,7 @@ impl Sender {
         ledger: &mut Ledger,
         seen: &Observation,
     ) -> bool {
-        // Nothing can fail where nothing waits, as after another sender has delivered it.
-        self.attempts.retain(|name, attempt| attempt.failures == 0 || ledger.has_news(name));
+        self.forget_outdated_failures(settings, ledger);
 
         let mut deliveries = Vec::new();
         for destination in Destination::all(settings) {
@@ -120,7 +165,7 @@ impl Sender {
             Some(Code::ALERTS_FAILING.finding(format!(
                 "it cannot send alerts by {destination} ({error}). Correct [alerts.{destination}], and run \
                  `kodiak alerts test`"
-            )))
+            )).about(*destination))
         };
         self.attempts.iter().filter_map(finding).collect()
     }

@@ -1,7 +1,6 @@
 //! Recognises a finding again although its text has changed.
 //!
-//! Findings come from nodes of several releases, and have only a code and a message. The message's first clause names
-//! what is affected. Figures, reasons and advice, which change while a problem lasts, are left out.
+//! Figures, reasons and advice change while a problem lasts, so only the finding's code, node and subject count.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +9,6 @@ use serde::{Deserialize, Serialize};
 use crate::finding::{Code, Finding, Severity};
 use crate::text::printable;
 
-/// The word after one of these is a name.
-const NOUNS: [&str; 6] = ["node", "device", "backend", "volume", "server", "host"];
 const MAX_MESSAGES: usize = 5;
 const MAX_MESSAGE_CHARS: usize = 600;
 
@@ -48,13 +45,12 @@ pub(super) type Problems = BTreeMap<String, Problem>;
 pub(super) fn problems(findings: &[Finding]) -> Problems {
     let mut problems = Problems::new();
     for finding in findings {
-        let names = names(&finding.message);
-        let subject = Vec::from_iter(names.iter().map(|(_, name)| *name)).join(" ");
-        let node = names.iter().find(|(noun, _)| noun.eq_ignore_ascii_case("node"));
+        let names = [&finding.node, &finding.subject].map(|name| name.as_deref().unwrap_or_default());
+        let subject = names.join("/");
         let problem = problems.entry(format!("{} {subject}", finding.code)).or_insert_with(|| Problem {
             severity: finding.severity,
             code: finding.code.clone(),
-            node: node.map(|(_, name)| (*name).to_owned()),
+            node: finding.node.clone(),
             messages: Vec::new(),
             procedure: finding.procedure.clone(),
         });
@@ -70,28 +66,6 @@ pub(super) fn shortened(text: &str, max_chars: usize) -> String {
         Some((end, _)) => format!("{}...", &text[..end]),
         None => text.to_owned(),
     }
-}
-
-/// The names in the first clause, each with its noun. A quoted name needs none.
-fn names(message: &str) -> Vec<(&str, &str)> {
-    let own = message.strip_prefix("Node ").and_then(|rest| rest.split_once(": "));
-    let own = own.filter(|(node, _)| !node.contains(' '));
-    let mut names = Vec::from_iter(own.map(|(node, _)| ("node", node)));
-
-    let text = own.map_or(message, |(_, rest)| rest);
-    let end = [" (", ": ", ". ", ", "].iter().filter_map(|mark| text.find(mark)).min();
-    let clause = &text[..end.unwrap_or(text.len())];
-    names.extend(clause.split('"').skip(1).step_by(2).map(|name| ("", name)));
-
-    let words = Vec::from_iter(std::iter::once("").chain(clause.split(' ')));
-    for [before, noun, name] in words.array_windows() {
-        // "1 server has" and "No node serves" name nothing.
-        let is_counted = before.parse::<u64>().is_ok() || ["No", "no", "a", "running"].contains(before);
-        if !is_counted && !name.starts_with('"') && NOUNS.iter().any(|it| noun.eq_ignore_ascii_case(it)) {
-            names.push((*noun, name.trim_end_matches('.')));
-        }
-    }
-    names
 }
 
 impl Problem {
@@ -132,50 +106,30 @@ impl Problem {
 mod tests {
     use super::*;
 
-    fn count(first: &str, second: &str) -> usize {
-        problems(&[first, second].map(|message| Code::NODE_PROBLEM.finding(message))).len()
+    fn full(node: &str, device: &str, message: &str) -> Finding {
+        Code::DEVICE_FULL.finding(message).of_node(node).about(device)
     }
 
     #[test]
     fn figures_and_reasons_do_not_make_another_problem() {
-        for (first, second) in [
-            (
-                "Node n2 is down (connection refused). Start it.",
-                "Node n2 is down (node n3 timed out). Start it.",
-            ),
-            (
-                "Device d1 of node n1 is 91% full. Delete.",
-                "Device d1 of node n1 is 97% full and can refuse writes.",
-            ),
-            (
-                "Requests to 1 partition fail. Bring back the nodes.",
-                "Requests to 9 partitions fail. No disk is down.",
-            ),
-            ("The local disks of 1 server have no replica.", "The local disks of 2 servers have no replica."),
-            (
-                "Node n1: the control plane is down: \"a\".",
-                "Node n1: the control plane is down: host b is gone.",
-            ),
-            ("Backend fast is down, so its 1 volume cannot", "Backend fast is down, so its 2 volumes cannot"),
-        ] {
-            assert_eq!(count(first, second), 1, "{first}");
-        }
+        assert_eq!(
+            problems(&[full("n1", "d1", "It is 91% full."), full("n1", "d1", "It is 97% full.")]).len(),
+            1
+        );
     }
 
     #[test]
-    fn another_name_makes_another_problem() {
-        for (first, second) in [
-            ("Node n2 is down (refused).", "Node n3 is down (refused)."),
-            ("Node 1: its clock is wrong.", "Node 2: its clock is wrong."),
-            ("Device d1 of node n1 has failed: EIO.", "Device d2 of node n1 has failed: EIO."),
-            ("Device d1 of node n1 has failed: EIO.", "Device d1 of node n2 has failed: EIO."),
-            ("The import of \"a b\" has failed.", "The import of \"a c\" has failed."),
-            (
-                "The backup schedule of volume 1f has stopped.",
-                "The backup schedule of volume 2e has stopped.",
-            ),
-        ] {
-            assert_eq!(count(first, second), 2, "{first}");
-        }
+    fn another_node_or_subject_makes_another_problem_whatever_the_message() {
+        let findings =
+            [("n1", "d1"), ("n1", "d2"), ("n2", "d1")].map(|(node, device)| full(node, device, "Full."));
+        assert_eq!(problems(&findings).len(), 3);
+    }
+
+    #[test]
+    fn a_finding_of_an_older_release_belongs_to_the_node_that_has_sent_it() {
+        let sent =
+            r#"{"severity": "degraded", "code": "clock-wrong", "message": "it is late", "procedure": ""}"#;
+        let finding: Finding = serde_json::from_str(sent).unwrap();
+        assert_eq!(problems(&["n1", "n2"].map(|node| finding.on_node(node))).len(), 2);
     }
 }

@@ -123,10 +123,14 @@ pub fn differences(nodes: &BTreeMap<String, Facts>) -> Vec<Finding> {
     for ((name, _), groups) in settings.into_iter().filter(|(_, groups)| groups.len() > 1) {
         let mut groups: Vec<String> = groups.values().map(|nodes| nodes.join(", ")).collect();
         groups.sort();
-        findings.push(Code::SETTINGS_DIFFER.finding(format!(
-            "Nodes disagree on {name}: one value on {}. {advice}.",
-            groups.join("; another on ")
-        )));
+        findings.push(
+            Code::SETTINGS_DIFFER
+                .finding(format!(
+                    "Nodes disagree on {name}: one value on {}. {advice}.",
+                    groups.join("; another on ")
+                ))
+                .about(name),
+        );
     }
     findings
 }
@@ -165,6 +169,8 @@ pub fn missing_roles(nodes: &BTreeMap<String, Facts>) -> Vec<Finding> {
     roles.retain(|_, is_present| !*is_present);
     roles
         .keys()
-        .map(|role| Code::ROLE_MISSING.finding(format!("No node has {role}. Add it to one node.")))
+        .map(|role| {
+            Code::ROLE_MISSING.finding(format!("No node has {role}. Add it to one node.")).about(*role)
+        })
         .collect()
 }

@@ -56,8 +56,11 @@ fn check_https(settings: &Settings, tls: &Tls) -> Option<Finding> {
 fn warning(name: &str, expiry: OffsetDateTime, period: Duration) -> Option<Finding> {
     let left = expiry - OffsetDateTime::now_utc();
     let verb = if left.is_negative() { "expired" } else { "expires" };
-    (left < period)
-        .then(|| Code::CERTIFICATE_EXPIRING.finding(format!("{name} {verb} on {}. Renew it", expiry.date())))
+    (left < period).then(|| {
+        Code::CERTIFICATE_EXPIRING
+            .finding(format!("{name} {verb} on {}. Renew it", expiry.date()))
+            .about(name)
+    })
 }
 
 fn read_validity(file: &Path) -> Result<Range<OffsetDateTime>> {

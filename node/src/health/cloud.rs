@@ -59,24 +59,24 @@ impl CloudSource {
                     "Backend {backend} has {} without a replica. {enable}Run `kodiak volume move-to-store VOLUME`, \
                      or keep backups.",
                     count(volumes, "volume")
-                )));
+                )).about(backend));
             }
             for (backend, volumes) in risks.unserved_volumes {
                 cloud.shared.push(Code::BACKEND_DOWN.finding(format!(
                     "Backend {backend} is down, so its {} cannot be used. Start its node, mount its storage, or undo a \
                      change of volume.host or [volume.backend] in kodiak.toml.",
                     count(volumes, "volume")
-                )));
+                )).about(backend));
             }
             for backend in risks.unknown_backends {
                 cloud.shared.push(Code::LOCAL_VOLUMES.finding(format!(
                     "Backend {backend} runs an older release, so whether its volumes have replicas is unknown."
-                )));
+                )).about(backend));
             }
             for backend in risks.backends_with_write_logs.iter().filter(|_| is_database_local) {
                 cloud.shared.push(Code::LOCAL_STATE.finding(format!(
                     "The latest writes to the attached volumes of {backend} are only in its node's data directory."
-                )));
+                )).about(backend));
             }
             cloud.add_schedules("volume", &risks.stopped_schedules);
         }
@@ -108,7 +108,7 @@ impl CloudSource {
             for id in volumes.with_unstored_writes().await?.iter().take(MAX_NAMED) {
                 cloud.own.push(Code::VOLUME_WRITES_PENDING.finding(format!(
                     "the last writes of detached volume {id} are only in its write log. Free space in the store"
-                )));
+                )).about(id));
             }
         }
         Ok(cloud)
@@ -134,7 +134,7 @@ impl Cloud {
     fn add_schedules(&mut self, kind: &str, stopped: &BTreeMap<String, String>) {
         for (id, reason) in stopped.iter().take(MAX_NAMED) {
             let message = format!("The backup schedule of {kind} {id} has stopped. {}", printable(reason));
-            self.shared.push(Code::BACKUP_STOPPED.finding(message));
+            self.shared.push(Code::BACKUP_STOPPED.finding(message).about(id));
         }
         if stopped.len() > MAX_NAMED {
             let more = count(stopped.len() - MAX_NAMED, &format!("more {kind}"));
@@ -150,13 +150,25 @@ pub fn findings(nodes: &BTreeMap<String, Facts>, is_any_down: bool) -> Vec<Findi
         match &facts.cloud {
             None => {}
             Some(Ok(cloud)) => {
-                findings.retain(|known| !cloud.shared.contains(known));
-                findings.extend(cloud.shared.iter().cloned());
+                for finding in &cloud.shared {
+                    match findings
+                        .iter_mut()
+                        .find(|it| it.code == finding.code && it.message == finding.message)
+                    {
+                        // An older release sends no subject.
+                        Some(known) => known.subject = known.subject.take().or(finding.subject.clone()),
+                        None => findings.push(finding.clone()),
+                    }
+                }
                 findings.extend(cloud.own.iter().map(|finding| finding.on_node(node)));
             }
-            Some(Err(reason)) => findings.push(Code::STATE_UNKNOWN.finding(format!(
-                "Node {node}: whether volumes and servers are protected is unknown ({reason})."
-            ))),
+            Some(Err(reason)) => findings.push(
+                Code::STATE_UNKNOWN
+                    .finding(format!(
+                        "Node {node}: whether volumes and servers are protected is unknown ({reason})."
+                    ))
+                    .of_node(node),
+            ),
         }
     }
 
@@ -172,8 +184,9 @@ pub fn findings(nodes: &BTreeMap<String, Facts>, is_any_down: bool) -> Vec<Findi
 }
 
 /// The highly available servers, as the first node that could read them has found them.
-pub(super) fn servers(nodes: &BTreeMap<String, Facts>) -> Option<&Servers> {
-    nodes.values().find_map(|facts| facts.cloud.as_ref()?.as_ref().ok()?.servers.as_ref())
+pub(super) fn servers(nodes: &BTreeMap<String, Facts>) -> Option<Servers> {
+    let found = nodes.values().find_map(|facts| facts.cloud.as_ref()?.as_ref().ok()?.servers.clone())?;
+    Some(found.with_services(&nodes.iter().map(|(node, facts)| (node.as_str(), facts.services)).collect()))
 }
 
 /// Whether one of the results of [`findings`] means that a single failed disk could lose data.

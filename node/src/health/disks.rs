@@ -90,7 +90,7 @@ pub fn shared(placement: &Placement, nodes: &[Node]) -> Vec<Finding> {
         Code::SHARED_DISK.finding(format!(
             "Replicas share a disk on node {node}: {}. Move devices to disks of their own with `kodiak device replace`.",
             Vec::from_iter(devices).join(", ")
-        ))
+        )).of_node(node)
     });
     findings.collect()
 }

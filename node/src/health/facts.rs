@@ -16,6 +16,7 @@ use crate::config::settings::Settings;
 use crate::control_plane::binding;
 use crate::control_plane::state::State;
 use crate::finding::{Code, Finding};
+use crate::health::failover::Services;
 use crate::local::{self, Request};
 use crate::operator::Operator;
 use crate::reload::Reloader;
@@ -39,6 +40,7 @@ pub struct Facts {
     pub(super) settings: BTreeMap<String, String>,
     /// The roles that the node's configuration calls for, and whether the node has them.
     pub(super) roles: BTreeMap<String, bool>,
+    pub(super) services: Services,
     /// `None` if the node knows of neither volumes nor servers.
     pub(super) cloud: Option<Result<Cloud, String>>,
     /// The cloud has a database, which this node does not use.
@@ -74,6 +76,7 @@ impl Monitor {
                 findings: certificates::check(&own, tls.as_deref()),
                 version: crate::process::version().to_owned(),
                 roles: agreement::roles(&own),
+                services: Services::of(&own),
                 has_cloud_kit: crate::recovery::cloud_kit::is_written(&own),
                 ..Facts::default()
             };

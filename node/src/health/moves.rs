@@ -89,9 +89,9 @@ impl Move {
     }
 
     fn finding(&self) -> Option<Finding> {
-        let MoveReport { bucket, to, error, .. } = &self.report;
+        let MoveReport { bucket, account, to, error, .. } = &self.report;
         let message =
             format!("The move of {bucket:?} to {to} keeps trying after an error: {}.", error.as_ref()?);
-        Some(Code::MOVE_FAILING.finding(printable(&message)))
+        Some(Code::MOVE_FAILING.finding(printable(&message)).about(format!("{account}/{bucket}")))
     }
 }

@@ -212,7 +212,8 @@ impl Summary {
     /// Adds a mistake in a running node's settings, unless the node has tried to reload them and reports it itself.
     pub fn add_invalid_settings(&mut self, node: &str, error: &str) {
         if self.reload_errors.get(node).is_none_or(|reported| reported != error) {
-            self.add(
+            self.add_of_node(
+                node,
                 Code::SETTINGS_NOT_APPLIED,
                 format!("Node {node}: its next start would fail ({error}). Correct the settings."),
             );
@@ -232,6 +233,14 @@ impl Summary {
 
     fn add(&mut self, code: Code, message: impl Into<String>) {
         self.findings.push(code.finding(message));
+    }
+
+    fn add_of_node(&mut self, node: &str, code: Code, message: String) {
+        self.findings.push(code.finding(message).of_node(node));
+    }
+
+    fn add_of_device(&mut self, node: &str, device: &str, code: Code, message: String) {
+        self.findings.push(code.finding(message).of_node(node).about(device));
     }
 
     fn add_all(&mut self, code: Code, messages: impl IntoIterator<Item = String>) {
@@ -327,17 +336,26 @@ impl Summary {
             Ok(status) => status,
             Err(_) if *is_vacant => {
                 let cure = format!("`sudo kodiak setup --replace {node}` prints its line");
-                return self.add(Code::NODE_DOWN, format!("Node {node} waits for its successor. {cure}."));
+                return self.add_of_node(
+                    node,
+                    Code::NODE_DOWN,
+                    format!("Node {node} waits for its successor. {cure}."),
+                );
             }
             Err(problem) => {
-                return self.add(Code::NODE_DOWN, format!("Node {node} is down ({problem}). Start it."));
+                return self.add_of_node(
+                    node,
+                    Code::NODE_DOWN,
+                    format!("Node {node} is down ({problem}). Start it."),
+                );
             }
         };
         let report = &status.report;
         self.nodes.up += 1;
         self.repair.handoffs += status.holdings.iter().map(|holding| holding.for_others).sum::<u64>();
         if report.file_systems.is_empty() && !status.devices.is_empty() {
-            self.add(
+            self.add_of_node(
+                node,
                 Code::STATE_UNKNOWN,
                 format!("Node {node} has sent no report, so the state of its disks is unknown."),
             );
@@ -345,18 +363,35 @@ impl Summary {
             remove(&mut self.objects_may_fail);
             self.classes.iter_mut().flat_map(|class| &mut class.may_fail).for_each(remove);
         } else if !report.can_survey {
-            self.add(
+            self.add_of_node(
+                node,
                 Code::OLDER_RELEASE,
                 format!("Node {node} runs an older release, so some checks are missing. Upgrade it."),
             );
         }
 
+        self.add_devices(node, status, max_used);
+
+        self.findings.extend(report.findings.iter().map(|finding| finding.on_node(node)));
+        if report.findings.is_empty() {
+            self.findings
+                .extend(report.problems.iter().map(|it| Code::NODE_PROBLEM.finding(it).on_node(node)));
+        }
+    }
+
+    fn add_devices(&mut self, node: &str, status: &crate::local::Status, max_used: u64) {
+        let report = &status.report;
         let mut file_systems = HashSet::new();
         for device in &status.devices {
             let name = &device.name;
             if device.failed {
                 let reason = report.failure(name);
-                self.add(Code::DEVICE_FAILED, format!("Device {name} of node {node} has failed: {reason}."));
+                self.add_of_device(
+                    node,
+                    name,
+                    Code::DEVICE_FAILED,
+                    format!("Device {name} of node {node} has failed: {reason}."),
+                );
                 continue;
             }
             if report.rolled_back.contains(name) {
@@ -366,19 +401,13 @@ impl Summary {
                      `kodiak device accept {name}` on {node}, which can bring back outdated objects. That also helps if \
                      you have put the current disk back, or only its position.json is an older copy."
                 );
-                self.add(Code::DEVICE_ROLLED_BACK, message);
+                self.add_of_device(node, name, Code::DEVICE_ROLLED_BACK, message);
             }
             self.devices.up += 1;
             self.repair.backfill += device.missing;
             if file_systems.insert(report.file_systems.get(name).ok_or(name)) {
                 self.add_space(node, device, report, max_used);
             }
-        }
-
-        self.findings.extend(report.findings.iter().map(|finding| finding.on_node(node)));
-        if report.findings.is_empty() {
-            self.findings
-                .extend(report.problems.iter().map(|it| Code::NODE_PROBLEM.finding(it).on_node(node)));
         }
     }
 
@@ -389,7 +418,9 @@ impl Summary {
         let subject = format!("Device {} of node {node}", device.name);
         let lacks_inodes = report.devices_without_inodes.contains(&device.name);
         if lacks_inodes {
-            self.add(
+            self.add_of_device(
+                node,
+                &device.name,
                 Code::NO_INODES,
                 format!(
                     "{subject} is out of inodes and can refuse writes. Delete other programs' files there."
@@ -400,7 +431,9 @@ impl Summary {
         let refuses_writes = !lacks_inodes && report.full_devices.contains(&device.name);
         if percent > max_used || refuses_writes {
             let effect = if refuses_writes { " and can refuse writes" } else { "" };
-            self.add(
+            self.add_of_device(
+                node,
+                &device.name,
                 Code::DEVICE_FULL,
                 format!("{subject} is {percent}% full{effect}. Delete objects, or run `kodiak device add`."),
             );

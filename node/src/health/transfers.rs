@@ -86,13 +86,14 @@ impl Transfers {
             self.findings.push(Code::REPLICATION_UNCONFIRMED.finding(printable(&format!(
                 "The replication of {bucket:?} ({account}) to {remote}/{remote_bucket} is unconfirmed. \
                  If it is intended, run `kodiak replication confirm`."
-            ))));
+            ))).about(subject(report)));
         }
         if is_late || report.has_problems() {
             let state = if report.has_problems() { "has a problem" } else { "is behind" };
             self.findings.push(
                 Code::TRANSFER_FAILING
-                    .finding(format!("The {kind} of {bucket:?} {state}. See `kodiak {kind} status`.")),
+                    .finding(format!("The {kind} of {bucket:?} {state}. See `kodiak {kind} status`."))
+                    .about(subject(report)),
             );
         }
     }
@@ -121,8 +122,14 @@ impl Transfers {
 fn ended_finding(report: &Report, problem: &str) -> Finding {
     let Report { bucket, remote_bucket, .. } = report;
     let remote = report.remote.as_deref().unwrap_or("");
-    Code::TRANSFER_FAILING.finding(printable(&format!(
-        "The replication of {bucket:?} has ended, but copies of private objects can still be public at \
+    Code::TRANSFER_FAILING
+        .finding(printable(&format!(
+            "The replication of {bucket:?} has ended, but copies of private objects can still be public at \
          {remote}/{remote_bucket}. {problem}"
-    )))
+        )))
+        .about(subject(report))
+}
+
+fn subject(Report { kind, account, bucket, .. }: &Report) -> String {
+    format!("{kind} of {account}/{bucket}")
 }

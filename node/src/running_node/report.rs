@@ -18,13 +18,14 @@ use crate::report::{Report, RouterState};
 /// With less, the database and the configuration may soon fail to be written.
 const MIN_STATE_SPACE: u64 = 16 << 20;
 
-fn compaction_problem((device, error): (String, NodeError)) -> String {
-    match error {
+fn compaction_problem((device, error): (String, NodeError)) -> Finding {
+    let message = match error {
         NodeError::Full => format!(
             "device {device} has too little free space to reclaim deleted data. Free 16 MiB on its file system"
         ),
         error => format!("device {device} fails to reclaim deleted data ({error}). Check its disk"),
-    }
+    };
+    Code::COMPACTION_FAILING.finding(message).about(device)
 }
 
 impl RunningNode {
@@ -44,7 +45,9 @@ impl RunningNode {
             .then(|| "the file system of its data directory is full. Free space there".to_owned());
         let map = self.membership.as_ref().map(|membership| membership.map());
         let stalled = self.node.stalled_devices().into_iter();
-        let stalled = stalled.map(|name| inventory.stalled_error_under(&name, map.as_deref()));
+        let stalled = stalled.map(|name| {
+            Code::BACKFILL_STALLED.finding(inventory.stalled_error_under(&name, map.as_deref())).about(name)
+        });
         let compactions = self.node.compaction_failures().into_iter().map(compaction_problem);
         let indexes = self.node.index_problems().into_iter().map(|problem| {
             format!("{problem}, so the indexes are on their devices. Restore the path and restart the node")
@@ -63,8 +66,8 @@ impl RunningNode {
         }
         findings.extend(control_plane.map(|it| Code::CONTROL_PLANE_DOWN.finding(it)));
         findings.extend(full_folder.map(|it| Code::DATA_DIRECTORY_FULL.finding(it)));
-        findings.extend(stalled.map(|it| Code::BACKFILL_STALLED.finding(it)));
-        findings.extend(compactions.map(|it| Code::COMPACTION_FAILING.finding(it)));
+        findings.extend(stalled);
+        findings.extend(compactions);
         findings.extend(self.losses.problems().into_iter().map(|it| Code::RECORDS_LOST.finding(it)));
         findings.extend(self.node.lacking_segments().first().map(|segment| {
             Code::OBJECTS_LOST.finding(format!(

@@ -63,11 +63,14 @@ impl Site {
 const NONE: [&str; 0] = [];
 
 fn down(node: &str) -> Finding {
-    Code::NODE_DOWN.finding(format!("Node {node} is down (no response). Start it."))
+    Code::NODE_DOWN.finding(format!("Node {node} is down (no response). Start it.")).of_node(node)
 }
 
 fn full(percent: u64) -> Finding {
-    Code::DEVICE_FULL.finding(format!("Device d1 of node n2 is {percent}% full. Delete objects."))
+    Code::DEVICE_FULL
+        .finding(format!("Device d1 of node n2 is {percent}% full. Delete objects."))
+        .of_node("n2")
+        .about("d1")
 }
 
 #[test]
@@ -109,7 +112,7 @@ fn flapping_at_any_pace_is_reported_but_makes_few_alerts_in_a_day() {
 fn a_finding_does_not_end_because_its_source_is_gone() {
     let backend = Code::BACKEND_DOWN.finding("Backend fast is down, so its 1 volume cannot be used.");
     let unknown =
-        Code::STATE_UNKNOWN.finding("Node n1: whether volumes and servers are protected is unknown.");
+        Code::STATE_UNKNOWN.finding("whether volumes and servers are protected is unknown").on_node("n1");
     let mut site = Site::new();
     assert_eq!(site.sees(600, &[full(91), backend]), ["+backend-down fast, +device-full d1 n2"]);
     assert_eq!(site.sees(600, &[down("n2"), unknown]), ["+node-down n2, +state-unknown n1"]);
@@ -124,8 +127,8 @@ fn a_finding_does_not_end_because_its_source_is_gone() {
 #[test]
 fn findings_of_the_store_end_while_the_database_is_down() {
     let outage = [
-        Code::CONTROL_PLANE_DOWN.finding("Node n2: the control plane is down: no database."),
-        Code::STATE_UNKNOWN.finding("Node n2: whether volumes and servers are protected is unknown."),
+        Code::CONTROL_PLANE_DOWN.finding("the control plane is down: no database").on_node("n2"),
+        Code::STATE_UNKNOWN.finding("whether volumes and servers are protected is unknown").on_node("n2"),
     ];
     let mut site = Site::new();
     site.sees(600, &[&outage[..], &[full(91), Code::REPAIR_PENDING.finding("Wait.")]].concat());

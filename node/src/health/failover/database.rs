@@ -98,7 +98,7 @@ impl Database<'_> {
         for (node, status) in &self.statuses {
             if let Some(problem) = self.problem_of(node, status) {
                 let message = format!("Node {node} cannot take over the database: {}.", printable(&problem));
-                findings.push(Code::STANDBY_UNREADY.finding(message));
+                findings.push(Code::STANDBY_UNREADY.finding(message).of_node(node).about("the database"));
             }
         }
 

@@ -15,7 +15,7 @@ use super::Node;
 use super::margin::{Margin, Margins};
 use crate::finding::Finding;
 use crate::report::{DatabaseState, Report};
-pub(super) use servers::Servers;
+pub(super) use servers::{Servers, Services};
 
 /// The report of each node that is up, by name.
 type Reports<'a> = BTreeMap<&'a str, &'a Report>;
@@ -70,8 +70,8 @@ impl Failover {
     }
 
     /// Adds the part that is not in the reports, because only the database has it.
-    pub fn with_servers(self, servers: Option<&Servers>) -> Failover {
-        Failover { servers: servers.and_then(Servers::assess), ..self }
+    pub fn with_servers(self, servers: Option<Servers>) -> Failover {
+        Failover { servers: servers.as_ref().and_then(Servers::assess), ..self }
     }
 
     fn verdicts(&self) -> impl Iterator<Item = (&'static str, &Verdict)> {

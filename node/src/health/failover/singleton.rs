@@ -76,7 +76,9 @@ fn assess(Subject { name, down, cure }: &Subject, candidates: &[Candidate<'_>]) 
         Verdict { without_outage: Some(Margin { disks: usize::MAX, nodes: spare }), ..Verdict::default() };
     for Candidate { node, obstacle, .. } in candidates.iter().filter(|it| !it.is_active) {
         let message = obstacle.map(|it| format!("Node {node} cannot take over {name}: {}.", printable(it)));
-        verdict.findings.extend(message.map(|it| Code::STANDBY_UNREADY.finding(it)));
+        verdict
+            .findings
+            .extend(message.map(|it| Code::STANDBY_UNREADY.finding(it).of_node(node).about(name)));
     }
 
     match &active {
@@ -89,9 +91,9 @@ fn assess(Subject { name, down, cure }: &Subject, candidates: &[Candidate<'_>]) 
     if let Some(node) = active.as_ref().filter(|_| standbys.is_empty()) {
         verdict.needs.insert(node.clone(), format!("No other node can take over {name}."));
         if candidates.len() == 1 {
-            verdict
-                .findings
-                .push(Code::NO_FAILOVER.finding(format!("Only {node} can serve {name}. {cure}.")));
+            verdict.findings.push(
+                Code::NO_FAILOVER.finding(format!("Only {node} can serve {name}. {cure}.")).about(name),
+            );
         }
     }
     Some(Part { roles: Roles { active, standbys }, verdict })

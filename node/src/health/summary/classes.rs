@@ -86,7 +86,7 @@ impl Summary {
                 "Device {} of node {} gets no data, because {reason}. See `kodiak cluster class --help`.",
                 device.name, device.node
             );
-            self.add(Code::DEVICE_UNUSED, message);
+            self.add_of_device(&device.node, &device.name, Code::DEVICE_UNUSED, message);
         }
     }
 
