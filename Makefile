@@ -159,7 +159,7 @@ mistakes-smoke: dev ## Check that a wrong placement key, an edited erasure code 
 
 failover-smoke: dev ## Take the database's machines from a cloud of three, and check its history (needs root)
 	@scripts/packages $(FAILOVER_PACKAGES)
-	@KODIAK_FAULTS=$(FAILOVER_SMOKE) tests/failover/run tests/failover -k "not external and not debian13 and not test_managed_database"
+	@KODIAK_SERVERS=0 KODIAK_FAULTS=$(FAILOVER_SMOKE) tests/failover/run tests/failover -k "not external and not debian13 and not test_managed_database"
 
 ##@ Parts of `make test-all`
 

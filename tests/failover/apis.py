@@ -45,8 +45,17 @@ class Apis:
     def volume(self, host: str, method: str, path: str, **options: Any) -> requests.Response:
         return self._openstack(f"http://{host}:8776/v3{path}", method, options)
 
-    def _openstack(self, url: str, method: str, options: dict[str, Any]) -> requests.Response:
-        headers = {"X-Auth-Token": self.token, "OpenStack-API-Version": "volume 3.71"}
+    def compute(self, host: str, method: str, path: str, **options: Any) -> requests.Response:
+        return self._openstack(f"http://{host}:8774/v2.1{path}", method, options, "compute 2.74")
+
+    def upload(self, host: str, image: str, data: bytes) -> requests.Response:
+        octets = {"Content-Type": "application/octet-stream"}
+        return self.image(host, "PUT", f"/images/{image}/file", data=data, headers=octets)
+
+    def _openstack(
+        self, url: str, method: str, options: dict[str, Any], version: str = "volume 3.71"
+    ) -> requests.Response:
+        headers = {"X-Auth-Token": self.token, "OpenStack-API-Version": version}
         return Api(url, headers).send(method, **{"timeout": REQUEST_TIMEOUT, **options})
 
 

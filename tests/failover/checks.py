@@ -4,7 +4,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from .history import Action, Kind, Operation, Outcome, Round, Service
+from .history import Action, Census, Kind, Operation, Outcome, Round, Service
 
 #: Seconds for which other nodes may still accept a revoked token. The manual says 250 ms, on an idle machine.
 REVOCATION_DELAY = 5
@@ -94,6 +94,16 @@ def missing_services(operations: Operations, services: Sequence[Service], start:
     return [service for service in services if not any(shows(change, service) for change in changes)]
 
 
+def misplaced_servers(census: Census) -> Iterator[str]:
+    """Each server runs on a live machine, and no live machine runs any other guest, such as a second copy."""
+    for server, host in census.hosts.items():
+        if host not in census.guests:
+            yield f"{server} runs on no live machine"
+    for host, guests in census.guests.items():
+        if guests != (servers := list(census.hosts.values()).count(host)):
+            yield f"{host} has {servers} running servers, but reports {guests} guests"
+
+
 def wrong_predictions(operations: Operations, round: Round) -> Iterator[str]:
     """The cloud works without a machine that may fail, admits that it has no other to spare, and recovers."""
     if missing := missing_services(operations, round.promised, round.settled, round.healed):
@@ -102,5 +112,9 @@ def wrong_predictions(operations: Operations, round: Round) -> Iterator[str]:
         yield f"{round}: status allowed {round.spare_nodes} more to fail while that machine was gone"
     if missing := missing_services(operations, round.restored, round.healed, round.ended):
         yield f"{round}: after the fault, these did not return: {', '.join(map(str, missing))}"
+    censuses = {"status allowed this failure, but": round.servers_without, "after the fault,": round.servers_after}
+    for when, census in censuses.items():
+        if census and (problems := list(misplaced_servers(census))):
+            yield f"{round}: {when} {'; '.join(problems)}"
     if round.objection:
         yield f"{round}: after the fault, no failure was allowed again: {round.objection}"

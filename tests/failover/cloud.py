@@ -22,6 +22,7 @@ from .machine import DATA, KODIAK, MOUNT, NETWORK, Lan, Machine
 TIMEOUT = 200
 #: The administrator's token must outlast the longest run, and so must the tokens that the clients check.
 TOKEN_SECONDS = 7 * 86400
+METRICS_PORT = 8082
 
 
 class Role(StrEnum):
@@ -52,7 +53,9 @@ class Cloud(ABC):
     #: The one address, if the cloud has one.
     address: str | None = None
 
-    def __init__(self, lan: Lan) -> None:
+    def __init__(self, lan: Lan, has_servers: bool = False) -> None:
+        """With `has_servers`, each machine also runs compute, and a hypervisor with libvirt's test driver."""
+        self.has_servers = has_servers
         self.machines = [lan.add_machine() for _ in range(3)]
 
     @abstractmethod
@@ -123,6 +126,7 @@ class Cloud(ABC):
         first = self.machines[0]
         for machine in self.machines:
             options = ["--node", machine.name, "--zone", machine.number, "--devices", 1, *machine.listeners()]
+            options += ["--metrics", f"{machine.address}:{METRICS_PORT}"]
             if machine is first:
                 machine.kodiak("cluster", "init", *options, "--part-power", 4, "--database", database)
             else:
@@ -130,6 +134,8 @@ class Cloud(ABC):
                 machine.kodiak("cluster", "join", *options, "--token", token)
 
             _configure(machine, "identity", "token_life", TOKEN_SECONDS)
+            if self.has_servers:
+                _add_compute(machine)
             if machine is first and self.address:
                 _configure(machine, "cluster", "address", self.address)
             self._start_kodiak(machine)
@@ -238,6 +244,19 @@ def _is_up(machine: Machine) -> bool:
     log = (machine.logs / "kodiak.log").read_text(errors="replace")
     assert "supervisor: exit status" not in log, f"Kodiak exited on {machine}:\n{log[-2000:]}"
     return machine.path(DATA / "endpoints.json").exists()
+
+
+def _add_compute(machine: Machine) -> None:
+    file = DATA / "kodiak.toml"
+    section = f"""
+[compute]
+listen = "{machine.address}:8774"
+host = "{machine.name}"
+console.listen = "{machine.address}:6080"
+hosts.listen = "{machine.address}:8775"
+hypervisor.driver = "test"
+"""
+    machine.write(file, machine.path(file).read_text() + section)
 
 
 def _configure(machine: Machine, section: str, key: str, value: object) -> None:

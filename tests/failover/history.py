@@ -78,6 +78,16 @@ class Service:
         return f"{self.kind} {self.item or 'changes'} via {' or '.join(self.via) or 'any machine'}"
 
 
+@dataclass(frozen=True)
+class Census:
+    """The highly available servers, as the machines that are alive see them."""
+
+    #: The machine on which each server's guest runs, or "".
+    hosts: dict[str, str]
+    #: The number of guests that each live machine runs, by its own count. It is `None` if the machine did not say.
+    guests: dict[str, int | None]
+
+
 @dataclass
 class Round:
     """One fault. It begins after `status` and `may-stop` have both allowed its machine to fail."""
@@ -91,9 +101,12 @@ class Round:
     settled: float = math.inf
     #: How many more nodes `status` allowed to fail while this machine was gone, if it was asked and answered.
     spare_nodes: int | None = None
+    #: The servers on the other machines while this one was gone, if they were counted.
+    servers_without: Census | None = None
     healed: float = math.inf
     #: What must work again, in requests between `healed` and `ended`.
     restored: list[Service] = field(default_factory=list)
+    servers_after: Census | None = None
     #: Why `status` or `may-stop` did not allow a failure again. It is empty if they did.
     objection: str = ""
     ended: float = math.inf

@@ -6,7 +6,7 @@ import math
 import pytest
 
 from .checks import REVOCATION_DELAY, violations
-from .history import Action, History, Kind, Operation, Outcome, Round, Service
+from .history import Action, Census, History, Kind, Operation, Outcome, Round, Service
 
 OK, ABSENT, UNKNOWN = Outcome.OK, Outcome.ABSENT, Outcome.UNKNOWN
 ITEMS = [Kind.OBJECT, Kind.RESOURCE, Kind.TOKEN]
@@ -119,3 +119,15 @@ def test_a_request_in_flight_or_with_an_error_is_unknown():
 
     assert (in_flight.outcome, in_flight.ended) == (UNKNOWN, math.inf)
     assert [it.outcome for it in history.snapshot()] == [OK, UNKNOWN]
+
+
+@pytest.mark.parametrize("when", ["servers_without", "servers_after"])
+def test_each_server_must_run_on_exactly_one_live_machine(when):
+    def rounds(host, **guests):
+        return [Round(1, "power-off", "n1", 0, **{when: Census({"web": host}, guests)})]
+
+    assert not violations([], rounds("n2", n2=1, n3=0))
+    assert "web runs on no live machine" in only_violation([], rounds("", n2=0, n3=0))
+    assert "web runs on no live machine" in only_violation([], rounds("n1", n2=0, n3=0))
+    assert "n3 has 0 running servers, but reports 1" in only_violation([], rounds("n2", n2=1, n3=1))
+    assert "reports None" in only_violation([], rounds("n2", n2=1, n3=None))

@@ -16,6 +16,8 @@ from .trial import Trial
 SEED = int(os.environ.get("KODIAK_SEED", 1))
 #: A number of seeded faults, or a list of steps for `faults.parse`.
 FAULTS = os.environ.get("KODIAK_FAULTS")
+#: The smoke run goes without, because their evacuations make a fault last longer.
+HAS_SERVERS = os.environ.get("KODIAK_SERVERS") != "0"
 DEFAULT_COUNTS = {"managed": 200, "debian13": 24, "external": 18}
 SHOWN_VIOLATIONS = 20
 
@@ -49,7 +51,7 @@ def test_the_cloud_keeps_its_guarantees(root, kind):
     steps = steps_for(kind)
     history = History()
     with Lan(root) as lan:
-        cloud = CLOUDS[kind](lan)
+        cloud = CLOUDS[kind](lan, HAS_SERVERS)
         try:
             cloud.install()
             violations = Trial(cloud, history, SEED).run(steps)

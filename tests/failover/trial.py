@@ -15,6 +15,7 @@ from .cloud import TIMEOUT, Cloud, NotReady, Role, spare_nodes
 from .faults import Extent, Step
 from .history import ADDRESS, History, Kind, Round, Service
 from .machine import Machine
+from .servers import Servers
 from .volumes import Volume
 from .workers import Workers
 
@@ -32,6 +33,7 @@ class Trial:
         self._seed = seed
         self._numbers = random.Random(seed)
         self._volumes: list[Volume] = []
+        self._servers: Servers | None = None
         self._violations: list[str] = []
 
     def run(self, steps: Sequence[Step]) -> list[str]:
@@ -40,6 +42,7 @@ class Trial:
         cloud.wait_until_protected()
         apis = Apis(cloud)
         self._volumes = [Volume(it, apis, self._history, cloud.machines) for it in range(VOLUMES)]
+        self._servers = Servers(apis, cloud.machines) if cloud.has_servers else None
 
         with Workers() as workers:
             ledgers = start_clients(workers, apis, self._history, cloud.hosts(), self._seed)
@@ -71,6 +74,8 @@ class Trial:
 
             round.restored = everything if step is steps[-1] else self._services(list(self._cloud.hosts()))
             is_serving = self._wait_for(round.restored, round.healed)
+            if self._servers and is_serving:
+                is_serving = self._restore_servers(self._servers, round)
             try:
                 # The next fault follows the first permission, which is the most likely to be wrong.
                 target = self._wait_for_permission(next_role, TIMEOUT if is_serving else 0)
@@ -95,7 +100,17 @@ class Trial:
             if step.is_long and step.fault.extent == Extent.MACHINE:
                 with contextlib.suppress(NotReady):
                     round.spare_nodes = spare_nodes(self._cloud.status(self._cloud.others(target)[0]))
+                if self._servers:
+                    round.servers_without = self._servers.wait_until_running(self._cloud.others(target))
             round.healed = self._history.now()
+
+    def _restore_servers(self, servers: Servers, round: Round) -> bool:
+        """Returns whether all run again, on the machines that are all alive now."""
+        round.servers_after = servers.wait_until_running(self._cloud.machines)
+        if any(checks.misplaced_servers(round.servers_after)):
+            return False
+        servers.spread(round.servers_after)
+        return True
 
     def _promised(self, extent: Extent, target: Machine) -> list[Service]:
         others = [it.name for it in self._cloud.others(target)]
