@@ -45,8 +45,8 @@ pub(super) type Problems = BTreeMap<String, Problem>;
 pub(super) fn problems(findings: &[Finding]) -> Problems {
     let mut problems = Problems::new();
     for finding in findings {
-        let names = [&finding.node, &finding.subject].map(|name| name.as_deref().unwrap_or_default());
-        let subject = names.join("/");
+        let names = finding.subject.iter().chain(&finding.node).map(String::as_str);
+        let subject = Vec::from_iter(names).join(" ");
         let problem = problems.entry(format!("{} {subject}", finding.code)).or_insert_with(|| Problem {
             severity: finding.severity,
             code: finding.code.clone(),

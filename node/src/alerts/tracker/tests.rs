@@ -110,7 +110,8 @@ fn flapping_at_any_pace_is_reported_but_makes_few_alerts_in_a_day() {
 
 #[test]
 fn a_finding_does_not_end_because_its_source_is_gone() {
-    let backend = Code::BACKEND_DOWN.finding("Backend fast is down, so its 1 volume cannot be used.");
+    let backend =
+        Code::BACKEND_DOWN.finding("Backend fast is down, so its 1 volume cannot be used.").about("fast");
     let unknown =
         Code::STATE_UNKNOWN.finding("whether volumes and servers are protected is unknown").on_node("n1");
     let mut site = Site::new();
