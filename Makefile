@@ -243,7 +243,7 @@ setup-test: dev ## Create, grow and repair clouds with `kodiak setup`, on machin
 	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image tests/failover/run tests/setup $(ARGS)
 
 dashboard: dev ## Test every flow of the dashboard in Chromium, a real guest's console, and Horizon
-	@scripts/packages $(CLOUD_PACKAGES) rclone
+	@scripts/packages $(CLOUD_PACKAGES) $(FAILOVER_PACKAGES) rclone
 	@tests/dashboard/run --guest --horizon tests/dashboard
 
 swift-functional: dev ## Run OpenStack Swift's functional tests and compare with the known results

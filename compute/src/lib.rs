@@ -10,6 +10,7 @@
 //! 3. `manager::guests` compares each hypervisor with the database and repairs the differences.
 //!
 //! `consoleauth` and `cert` are the other two roles. `metadata` is the service that guests ask about themselves.
+//! `machine_usage` measures the machine itself, also for nodes that run no guests.
 //!
 //! A joined host runs a [`HostAgent`] and has no database. It connects to a gateway (`remote`), through which its guests'
 //! images, volumes and consoles travel (`tunnel`).
@@ -21,6 +22,7 @@ mod clients;
 mod conductor;
 mod consoleauth;
 mod hypervisor;
+mod machine_usage;
 mod manager;
 mod metadata;
 mod model;
@@ -50,11 +52,13 @@ pub use agent::HostAgent;
 pub use api::action_rules;
 pub use conductor::images::ImageManifests;
 pub use hypervisor::{Driver, HypervisorSettings, probe_guest};
+pub use machine_usage::{MachineMonitor, MachineUsage};
 pub use manager::availability::{Availability, NeededHost, ServerProblem, availability};
 pub use manager::drain::{DrainEvent, DrainOptions, DrainReport, Remaining, drain_host};
 pub use manager::restore::Relocation;
 pub use manager::risks::{Risks, risks};
 pub use manager::{Compute, Dependencies, Node};
+pub use model::metrics::Period as UsagePeriod;
 pub use remote::{
     Client as HostClient, GatewaySettings, HostStatus, HostSummary, HostToken, Hosts, join as join_host,
 };

@@ -32,8 +32,9 @@ pub fn sections(cx: &Context) -> Vec<Section> {
         }
         None => page(Service::Identity, t("Overview"), "", "overview"),
     };
+    let machines = page(Service::Admin, t("Machines"), "machines", "machine").filter(|_| cx.session.is_admin);
     let mut sections = vec![
-        section(None, vec![overview]),
+        section(None, vec![overview, machines]),
         section(
             Some(t("Compute")),
             vec![of(&servers::SERVERS), of(&images::IMAGES), of(&keypairs::KEYPAIRS)],
@@ -78,7 +79,6 @@ pub fn sections(cx: &Context) -> Vec<Section> {
                 of(&groups::GROUPS),
                 of(&groups::ROLES),
                 of(&flavors::FLAVORS),
-                of(&flavors::HYPERVISORS),
             ],
         ));
     }

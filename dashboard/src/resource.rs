@@ -8,7 +8,7 @@ use crate::api::{self, Call, Id, Named, Service};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::{Text, t};
-use crate::pages::{KINDS, buckets, declared};
+use crate::pages::{KINDS, buckets, declared, servers};
 use crate::ui::{
     Badge, Button, Cell, Choice, Code, Facts, Form, Html, Link, PAGE_SIZE, Page, Pager, Row, Table,
 };
@@ -135,6 +135,12 @@ impl View {
     /// A property that both the list and the detail page show.
     pub fn column(mut self, label: Text, cell: impl Into<Cell>) -> View {
         self.columns.push((label, cell.into()));
+        self
+    }
+
+    /// Like [`View::column`], for a view whose first column is its status.
+    pub fn column_after_status(mut self, label: Text, cell: Cell) -> View {
+        self.columns.insert(1, (label, cell));
         self
     }
 
@@ -313,7 +319,10 @@ impl Kind {
         Ok(table)
     }
 
-    pub async fn table_of(&self, cx: &Context, views: Vec<View>) -> Table {
+    pub async fn table_of(&self, cx: &Context, mut views: Vec<View>) -> Table {
+        if self.slug == servers::SERVERS.slug {
+            views = servers::with_cpu(cx, views).await;
+        }
         let labels = views.iter().take(1).flat_map(|view| view.columns.iter().map(|(label, _)| *label));
         let mut table = Table::new(self.title, std::iter::once(self.name_column).chain(labels))
             .empty(self.icon, self.empty);

@@ -19,8 +19,8 @@ use crate::error::{Error, Result};
 use crate::i18n::{LANGUAGE, Language, t};
 use crate::node::{CONSOLE, Node};
 use crate::pages::{
-    access, activity, archive, audit, batch, buckets, declared, health, images, launch, login, manual,
-    multipart, objects, overview, rewind, search, servers, topology, transfer,
+    access, activity, archive, audit, batch, buckets, declared, health, images, launch, login, machines,
+    manual, multipart, objects, overview, rewind, search, servers, topology, transfer,
 };
 use crate::resource::{self, Handler, handler};
 use crate::session::Sessions;
@@ -167,6 +167,8 @@ fn project_routes(app: &App) -> Router<Arc<App>> {
         .route("/audit", page(handler!(audit::page)))
         .route("/audit/export", get(audit::export))
         .route("/health", page(handler!(health::page)))
+        .route("/machines", page(handler!(machines::list)))
+        .route("/machines/{id}", page(handler!(machines::page)))
         .route("/overview", page(handler!(overview::store_page)))
         .route("/activity", page(handler!(activity::page)))
         .route("/manual", page(handler!(manual::page)))
@@ -180,6 +182,9 @@ fn cloud_routes() -> Router<Arc<App>> {
     Router::new()
         .route("/switch", post(login::switch_project))
         .route("/images/{id}/data", put(images::upload_data))
+        .route("/hypervisors", get(machines::redirect))
+        .route("/hypervisors/{id}", get(machines::redirect))
+        .route("/servers", page(handler!(servers::list_page)))
         .route("/servers/{id}/console", page(handler!(servers::console)))
         .route("/servers/import/ova", post(images::ova::preview).put(images::ova::upload))
         .route("/launches/{id}", get(launch::pending::page))

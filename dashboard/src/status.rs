@@ -1,10 +1,12 @@
 //! The responses of the admin API, below `/admin/v1`.
 
 mod chunks;
+mod machines;
 
 use serde::{Deserialize, Serialize};
 
 pub use chunks::{ChunkOwner, ChunkUsage};
+pub use machines::{Drive, Machine, PlacedService, Usage, UsageSample};
 
 /// `GET /health`: what `kodiak status` prints.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -24,6 +26,12 @@ pub struct Assessment {
     /// The requests to all responding nodes in each minute of the last hour, oldest first.
     #[serde(default)]
     pub traffic: Vec<Rate>,
+    /// All nodes. The compute API lists the joined hosts.
+    #[serde(default)]
+    pub machines: Vec<Machine>,
+    /// Those of the database, the routers and the shared address that the cloud has.
+    #[serde(default)]
+    pub services: Vec<PlacedService>,
 }
 
 /// The requests of one minute, over all APIs.
@@ -77,6 +85,12 @@ pub struct Disk {
     /// Those that wait for backfill.
     #[serde(default)]
     pub missing_partitions: u64,
+    /// The devices' directories on the node.
+    #[serde(default)]
+    pub directories: Vec<String>,
+    /// The physical disks, if they are known. For a failed device, those on which it last worked.
+    #[serde(default)]
+    pub drives: Vec<Drive>,
 }
 
 /// An entry of `GET /capacity`: the raw space of a device class, or of a store without classes.

@@ -139,6 +139,7 @@ impl Process<'_> {
 
         let (stop, stopped) = watch::channel(false);
         tokio::spawn(running.traffic.clone().record(running.recorder.clone(), stopped.clone()));
+        tokio::spawn(running.measure_machine(stopped.clone()));
         let serving = member.map(|member| member.serve(store.clone(), &running.witness, stopped));
         let member = OptionFuture::from(serving).await.transpose()?;
         let server = Server {
@@ -185,7 +186,7 @@ impl Process<'_> {
             recorder: recorder.clone(),
             probe: Probe::new(settings, store.clone(), node.clone()),
             losses: LossWatch::new(settings, store.clone(), node.clone()),
-            inventory: Inventory::of(settings).into(),
+            inventory: Inventory::of(settings, node).into(),
             peers: member.as_ref().map(|member| member.peers.clone()),
             membership,
             witness: witness.clone(),
@@ -207,6 +208,7 @@ impl Process<'_> {
             checkpoints,
             chunks: Default::default(),
             traffic: Arc::default(),
+            machine: Default::default(),
             reloader,
             shared_settings,
             root_key: RootKey::open(settings)?,

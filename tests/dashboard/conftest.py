@@ -13,6 +13,7 @@ from browser import Dashboard
 from cloud import Cloud
 from playwright.sync_api import sync_playwright
 from remote import remote_cloud  # noqa: F401
+from three_machines import three_machines  # noqa: F401
 
 CLIENTS = Path(os.environ["KODIAK_CLIENTS"]) / "bin"
 

@@ -116,11 +116,11 @@ def test_lists_are_sorted_by_name_and_the_sidebar_fits(cloud, log_in):
         expect(ui.row("sorted-").locator("td:first-child")).to_have_text(sorted(names))
     expect(ui.page.locator(".sidebar a").last).to_be_in_viewport(ratio=1)
     ui.page.set_viewport_size({"width": 1280, "height": 500})
-    ui.section("Hypervisors")
+    ui.section("Flavors")
     expect(ui.page.locator(".brand")).to_be_in_viewport(ratio=1)
 
 
-def test_flavors_and_hypervisors(cloud, log_in):
+def test_flavors(cloud, log_in):
     ui = log_in(cloud.admin)
     ui.section("Flavors")
     ui.press("Create flavor")
@@ -130,10 +130,6 @@ def test_flavors_and_hypervisors(cloud, log_in):
     ui.choose("Delete", "custom")
     ui.submit()
     assert not cloud.admin.find("compute", "flavors", "custom")
-    ui.section("Hypervisors")
-    [host] = cloud.admin.get("compute", "/os-hypervisors/detail")["hypervisors"]
-    expect(ui.row(host["hypervisor_hostname"])).to_contain_text("Up")
-    ui.check("hypervisors")
 
 
 def kodiak_status(cloud):
@@ -233,6 +229,9 @@ def test_only_cloud_administrators_use_the_admin_api(cloud):
             ("POST", "commands/node/drain", 400),
             ("GET", "commands/config/history", 200),
             ("GET", "chunks", 200),
+            ("GET", "nodes/local/usage", 200),
+            ("GET", "nodes/none/usage", 404),
+            ("GET", "nodes/local/usage?period=year", 400),
         ]:
             url, headers = f"{cloud.url}/admin/v1/{route}", {"X-Auth-Token": token}
             response = requests.request(method, url, headers=headers, json={} if method == "POST" else None)
@@ -244,6 +243,8 @@ def test_members_get_no_administration(ui):
     expect(ui.main).not_to_contain_text("Largest buckets")
     expect(ui.main).not_to_contain_text("Largest volumes")
     of_store = ["/health", "/overview", "/activity", "/activity?tab=failed"]
-    for path in (*of_store, "/users", "/projects", "/groups", "/hypervisors"):
+    of_machines = ["/machines", "/machines/local", "/machines/none", "/hypervisors", "/servers?tab=all"]
+    expect(ui.page.locator(".sidebar")).not_to_contain_text("Machines")
+    for path in (*of_store, *of_machines, "/users", "/projects", "/groups"):
         assert ui.goto(path).status == 403, path
     ui.check("denied")

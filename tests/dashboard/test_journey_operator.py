@@ -8,6 +8,7 @@ import time
 import pytest
 from botocore.exceptions import ClientError
 from cloud import MARKUP, Cloud, until
+from framework import run
 from playwright.sync_api import expect
 
 MIB = 1 << 20
@@ -115,6 +116,36 @@ def test_find_why_a_client_gets_403(cloud, log_in, user):
     ui.tab("Slow requests")
     expect(ui.main.locator("tbody tr").first).to_contain_text(" ms")
     ui.check("operator-slow")
+
+
+def block_device(path):
+    return run("findmnt", "--noheadings", "--output", "SOURCE", path).stdout.strip()
+
+
+def test_a_dead_disk_is_still_named_after_a_restart(store, disks, disk, open_browser):
+    """Without its disk, the device's directory is on the system's disk, which the operator must not pull."""
+    dead = block_device(disks[1])
+    store.down()
+    run("mount", "--types", "tmpfs", "empty", disks[1])
+    try:
+        store.up()
+        described = f"unknown model, serial number unknown, last seen as {dead}"
+        assert f"{disks[1]}/device on {described}\n" in store.kodiak("cluster", "status")
+        ui = open_browser(store).log_in(store.admin)
+        ui.section("Health")
+        expect(ui.main.locator(".advice")).to_contain_text(f"Disk: {described}.")
+        ui.follow("local")
+        expect(ui.page.locator(".title .badge")).to_have_text("Disk failed")
+        expect(ui.main.locator(".disk.bad dd")).to_have_text(["Unknown", "Unknown", dead, f"{disks[1]}/device"])
+        ui.check("machine-failed-disk")
+
+        new = disk("new", 256)
+        store.kodiak("device", "replace", "d2", new)
+        devices = json.loads(store.kodiak("cluster", "status", "--json"))["devices"]
+        assert [it["drives"][0]["path"] for it in devices] == [block_device(it) for it in (disks[0], new, disks[2])]
+        expect(ui.main.locator(".disk", has_text=str(new))).to_contain_text(f"Path{block_device(new)}")
+    finally:
+        run("umount", disks[1])
 
 
 def test_find_and_replace_a_failed_disk(store, disks, disk, open_browser):

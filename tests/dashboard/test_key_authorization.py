@@ -176,11 +176,13 @@ def test_health_is_for_administrators_only(node):
     statuses[root_key(node)] = 200
     for key, status in statuses.items():
         client = Client(node).log_in(key)
-        assert client.status("GET", "/health") == status
+        for path in "/health", "/machines", "/machines/local":
+            assert client.status("GET", path) == status
         assert ('/health"' in client.ok("GET", "/").text) == (status == 200)
 
     url = node.endpoints()["dashboard"]
-    for path in ("/admin/v1/status", "/admin/v1/health", "/admin/v1/keys", "/admin/v1/capacity"):
+    for route in ("status", "health", "keys", "capacity", "nodes/local/usage"):
+        path = f"/admin/v1/{route}"
         assert Client(node).status("GET", path) == 401
         for key, status in (statuses | {Key(root_key(node).access, "wrong"): 401}).items():
             request = AWSRequest("GET", url + path)

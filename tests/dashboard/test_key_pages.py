@@ -52,7 +52,7 @@ def test_an_administrator_manages_files_and_keys(node, tab, tmp_path):
     expect(tab.page.get_by_role("alert")).to_contain_text("secret key is wrong")
     tab.check("key-login")
     enter(tab, root_key(node))
-    sections = ["Kodiak", "Overview", "Buckets", "S3 keys", "Audit trail", "Health", "Activity"]
+    sections = ["Kodiak", "Overview", "Machines", "Buckets", "S3 keys", "Audit trail", "Health", "Activity"]
     expect(tab.page.locator(".sidebar a")).to_have_text(sections)
 
     tab.press("Create bucket")

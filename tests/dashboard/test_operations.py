@@ -2,9 +2,11 @@
 
 import contextlib
 import json
+import os
 import re
 import sqlite3
 import tomllib
+from pathlib import Path
 
 import pytest
 from botocore.exceptions import ClientError
@@ -182,7 +184,7 @@ def test_a_server_moves_and_a_host_is_drained(two_hosts, open_browser):
         until(lambda before=before: host_of("web") not in (None, before), "the live migration")
     assert host_of("web") == drained
 
-    ui.section("Hypervisors")
+    ui.section("Machines")
     ui.follow(drained)
     expect(ui.main.locator("tbody tr")).to_have_count(2)
     ui.choose("Drain")
@@ -201,6 +203,41 @@ def test_a_server_moves_and_a_host_is_drained(two_hosts, open_browser):
     ui.submit()
     expect(result).to_have_count(0)
     assert {it["status"] for it in cloud.admin.get("compute", "/os-hypervisors")["hypervisors"]} == {"enabled"}
+
+
+def test_a_joined_host_is_a_machine(two_hosts, open_browser):
+    cloud = two_hosts
+    ui = open_browser(cloud).log_in(cloud.admin)
+    ui.goto("/hypervisors")
+    ui.at("Machines")
+    expect(ui.main.locator("tbody td[data-label=Roles]")).to_have_text(["Hypervisor", "Hypervisor, Storage"])
+    hosts = cloud.admin.get("compute", "/os-hypervisors")["hypervisors"]
+    for host in hosts:
+        ui.goto(f"/hypervisors/{host['id']}")
+        ui.at(host["hypervisor_hostname"])
+    assert ui.goto("/machines/none").status == 404
+
+    until(lambda: cloud.admin.get("compute", "/os-host-metrics/hv1")["metrics"]["machine"]["samples"], "a sample")
+    ui.page.keyboard.press("Control+k")
+    ui.page.keyboard.type("hv1\n")
+    ui.at("hv1")
+    expect(ui.main.locator(".chart polyline")).to_have_count(6)
+    ui.check("joined-host")
+
+    machine = cloud.admin.get("compute", "/os-host-metrics/hv1", period="now")["metrics"]["machine"]
+    total = int(re.search(r"MemTotal: *(\d+)", Path("/proc/meminfo").read_text())[1]) * 1024
+    assert (machine["cpus"], machine["memory_total"], len(machine["samples"])) == (os.cpu_count(), total, 1)
+    member = cloud.member()
+    for path, status in {
+        "/os-host-nodes": 200,
+        "/os-host-metrics/hv1?period=day": 200,
+        "/os-host-metrics/hv1?period=year": 400,
+        "/os-host-metrics/none": 404,
+    }.items():
+        assert cloud.admin.call("GET", "compute", path, check=False).status_code == status, path
+        assert member.call("GET", "compute", path, check=False).status_code == 403, path
+    for query in "", "servers=" + "a," * 101, "servers=a&period=day":
+        assert member.call("GET", "compute", f"/os-server-metrics?{query}", check=False).status_code == 400
 
 
 def test_a_server_on_a_dead_host_is_never_active(two_hosts, open_browser):
@@ -230,9 +267,10 @@ def test_a_server_on_a_dead_host_is_never_active(two_hosts, open_browser):
     member.check("server-host-down")
 
     ui = open_browser(cloud).log_in(cloud.admin)
-    ui.section("Hypervisors")
-    ui.follow("hv1")
-    expect(ui.main.locator("tbody tr")).to_contain_text(re.compile(r"Host down\s*hv1\s*Yes"))
+    ui.main.get_by_role("link", name="Machine hv1").click()
+    ui.at("hv1")
+    expect(ui.page.locator(".title .badge")).to_have_text("Down")
+    expect(ui.main.locator("tbody tr")).to_contain_text(re.compile(r"Host down.*Yes"))
     ui.check("hypervisor-down")
     ui.goto("/health")
     expect(ui.main).to_contain_text("A highly available server is down")

@@ -14,6 +14,7 @@ mod groups;
 mod hypervisors;
 mod images;
 mod keypairs;
+mod machines;
 mod migrations;
 mod quotas;
 mod security_groups;
@@ -40,6 +41,7 @@ pub fn routes() -> Routes<Compute> {
         .and(hypervisors::routes())
         .and(images::routes())
         .and(keypairs::routes())
+        .and(machines::routes())
         .and(migrations::routes())
         .and(quotas::routes())
         .and(security_groups::routes())

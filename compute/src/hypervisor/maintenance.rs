@@ -33,6 +33,7 @@ impl Hypervisor {
             return tokio::select! {
                 () = stopped => {}
                 never = inner.epochs.keep_pruning(&inner.records) => match never {},
+                never = inner.machine_usage.run() => match never {},
             };
         }
         tokio::select! {
@@ -43,6 +44,7 @@ impl Hypervisor {
             never = inner.keep_resuming() => match never {},
             never = inner.keep_sandboxes_current() => match never {},
             never = inner.keep_sampling() => match never {},
+            never = inner.machine_usage.run() => match never {},
             never = inner.keep_setting_clocks() => match never {},
             never = inner.keep_thawing() => match never {},
             never = inner.keep_repairing() => match never {},

@@ -61,6 +61,7 @@ use self::networking::Networking;
 pub use self::probe::probe_guest;
 use self::records::Records;
 use self::stalls::Stalls;
+use crate::MachineMonitor;
 use crate::model::guest::{
     Capability, Command, Diagnostics, Guest, ImageId, Inventory, NetworkId, PowerState, ServerId, VolumeDisk,
 };
@@ -168,6 +169,7 @@ struct Inner {
     records: Records,
     networking: Networking,
     usage: parking_lot::Mutex<BTreeMap<ServerId, Usage>>,
+    machine_usage: MachineMonitor,
     /// Stands for the host instance under the test driver, whose domains end with this value.
     test_instance: String,
     version: AtomicI64,
@@ -201,6 +203,7 @@ impl Hypervisor {
             direct_io: disks::allows_direct_io(records.root()),
             access: Access::default(),
             usage: parking_lot::Mutex::default(),
+            machine_usage: MachineMonitor::default(),
             epochs: Epochs::new(records.root(), settings.driver != Driver::Test),
             transfers: Transfers::default(),
             stalls: Stalls::default(),
@@ -299,6 +302,7 @@ impl Hypervisor {
             hardware_version: if inner.driver == Driver::Xen { 0 } else { CURRENT },
             has_tpm: !inner.is_real() || ["swtpm", "swtpm_setup"].into_iter().all(is_installed),
             has_disk_options: true,
+            reports_usage: true,
             ..resources
         })
     }

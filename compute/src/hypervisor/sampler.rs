@@ -12,6 +12,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::{Hypervisor, Inner, devices};
 use crate::model::guest::{Capability, Diagnostics, ServerId};
 use crate::model::metrics::{Period, SAMPLE_INTERVAL, Sample};
+use crate::tunnel::HostUsage;
 
 /// How long one guest can delay the readings of the others.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,8 +29,18 @@ impl Hypervisor {
             .usage
             .lock()
             .get(id)
-            .map(|usage| usage.samples(period, Timestamp::now()))
+            .map(|usage| usage.history.samples(period, Timestamp::now()))
             .unwrap_or_default())
+    }
+
+    /// The machine's usage in a period, and the current usage of its guests.
+    pub(crate) fn usage(&self, period: Period) -> HostUsage {
+        let now = Timestamp::now();
+        let guests = self.0.usage.lock();
+        let current = guests
+            .iter()
+            .filter_map(|(id, usage)| Some((id.clone(), usage.history.samples(Period::Now, now).pop()?)));
+        HostUsage { machine: self.0.machine_usage.usage(period), servers: current.collect() }
     }
 }
 

@@ -38,7 +38,7 @@ use crate::model::guest::ServerId;
 use crate::model::plan::Step;
 use crate::model::server::Server;
 use crate::model::state::Verb;
-use crate::tunnel::{GatewayState, NetworkFeed};
+use crate::tunnel::{GatewayState, NetworkFeed, RecentUsage};
 use crate::{Settings, store};
 use workflow::NewAction;
 
@@ -97,6 +97,7 @@ pub struct Parts {
     /// The hypervisor of this process, with the compute role.
     pub(crate) machine: Option<Arc<Machine>>,
     pub(crate) tunnels: GatewayState,
+    pub(crate) recent_usage: RecentUsage,
     node: Node,
     started_at: Timestamp,
     lost_nodes: kodiak_service::heartbeat::LostNodes,

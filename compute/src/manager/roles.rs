@@ -74,6 +74,7 @@ impl Compute {
             tunnels: GatewayState::new(given.host.clone(), given.network_feed),
             host: given.host,
             machine: None,
+            recent_usage: Default::default(),
             node: given.node,
             started_at: Timestamp::now(),
             lost_nodes: Default::default(),

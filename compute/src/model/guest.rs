@@ -294,6 +294,9 @@ pub struct Inventory {
     /// Releases up to 0.3.0 do neither.
     #[serde(default)]
     pub has_disk_options: bool,
+    /// Whether it knows the request for its own usage. Releases up to 0.4.0 do not.
+    #[serde(default)]
+    pub reports_usage: bool,
 }
 
 impl Inventory {

@@ -12,45 +12,54 @@ use super::guest::Diagnostics;
 pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// How far back a list of samples reaches.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[non_exhaustive]
 pub enum Period {
+    /// Only the latest sample, if it is recent. A host of release 0.4.0 does not know this period.
+    Now,
+    /// In steps of 20 seconds.
     Hour,
+    /// In steps of 10 minutes.
     Day,
 }
 
 impl Period {
-    pub fn seconds(self) -> i64 {
+    pub(crate) fn seconds(self) -> i64 {
         match self {
+            Period::Now => 3 * self.step(),
             Period::Hour => 3600,
             Period::Day => 24 * 3600,
         }
     }
 
     /// The seconds that one sample covers.
-    pub fn step(self) -> i64 {
+    pub(crate) fn step(self) -> i64 {
         match self {
-            Period::Hour => SAMPLE_INTERVAL.as_secs() as i64,
+            Period::Now | Period::Hour => SAMPLE_INTERVAL.as_secs() as i64,
             Period::Day => 600,
         }
     }
 
-    pub fn max_samples(self) -> usize {
-        (self.seconds() / self.step()) as usize
+    pub(crate) fn max_samples(self) -> usize {
+        match self {
+            Period::Now => 1,
+            Period::Hour | Period::Day => (self.seconds() / self.step()) as usize,
+        }
     }
 }
 
 /// Averages over the step that ends at `time`, in seconds since 1970. Traffic is in bytes a second.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Sample {
-    time: i64,
-    /// Of all vCPUs together.
-    cpu_percent: f32,
-    memory_bytes: f32,
-    disk_read: f32,
-    disk_write: f32,
-    network_in: f32,
-    network_out: f32,
+    pub time: i64,
+    /// Of all CPUs together.
+    pub cpu_percent: f32,
+    pub memory_bytes: f32,
+    pub disk_read: f32,
+    pub disk_write: f32,
+    pub network_in: f32,
+    pub network_out: f32,
 }
 
 /// The growth of a counter over all devices, or `None` if it was reset or the devices have changed.
@@ -98,10 +107,16 @@ pub fn unix_seconds(time: Timestamp) -> i64 {
 
 type Reading = (Timestamp, Diagnostics);
 
-/// The samples of one guest. They take at most 16 KiB.
+/// The last reading and the samples of one guest.
 #[derive(Default)]
 pub struct Usage {
     last: Option<Reading>,
+    pub history: History,
+}
+
+/// The samples of a guest or a machine. They take at most 16 KiB.
+#[derive(Default)]
+pub struct History {
     hour: VecDeque<Sample>,
     day: VecDeque<Sample>,
 }
@@ -118,7 +133,14 @@ impl Usage {
         let reading = (now, counters);
         let sample = self.last.as_ref().and_then(|last| Sample::between(last, &reading));
         self.last = Some(reading);
-        let Some(sample) = sample else { return };
+        if let Some(sample) = sample {
+            self.history.add(sample);
+        }
+    }
+}
+
+impl History {
+    pub fn add(&mut self, sample: Sample) {
         push(&mut self.hour, Period::Hour, sample);
         let is_in_step = |other: &Sample| other.time / Period::Day.step() == sample.time / Period::Day.step();
         if self.day.back().is_some_and(is_in_step) {
@@ -131,10 +153,11 @@ impl Usage {
     /// The oldest first. There are none for the times when the guest was off.
     pub fn samples(&self, period: Period, now: Timestamp) -> Vec<Sample> {
         let samples = match period {
-            Period::Hour => &self.hour,
+            Period::Now | Period::Hour => &self.hour,
             Period::Day => &self.day,
         };
-        samples.iter().filter(|sample| sample.time > unix_seconds(now) - period.seconds()).copied().collect()
+        let newest = samples.iter().skip(samples.len().saturating_sub(period.max_samples()));
+        newest.filter(|sample| sample.time > unix_seconds(now) - period.seconds()).copied().collect()
     }
 }
 
@@ -152,8 +175,9 @@ mod tests {
     fn two_days_of_readings_leave_an_hour_and_a_day_of_averages() {
         let mut usage = Usage::default();
         (0..2 * 24 * 3600).step_by(20).for_each(|second| record(&mut usage, second, second as u64));
-        assert_eq!((usage.hour.len(), usage.day.len()), (180, 144));
-        assert!(usage.hour.iter().chain(&usage.day).all(|sample| (sample.cpu_percent - 50.0).abs() < 0.01));
+        let History { hour, day } = &usage.history;
+        assert_eq!((hour.len(), day.len()), (180, 144));
+        assert!(hour.iter().chain(day).all(|sample| (sample.cpu_percent - 50.0).abs() < 0.01));
     }
 
     #[test]
@@ -162,6 +186,17 @@ mod tests {
         for (second, busy) in [(0, 100), (20, 110), (40, 5), (60, 6), (600, 9)] {
             record(&mut usage, second, busy);
         }
-        assert_eq!(usage.hour.iter().map(|sample| sample.time).collect::<Vec<_>>(), [20, 60]);
+        assert_eq!(usage.history.hour.iter().map(|sample| sample.time).collect::<Vec<_>>(), [20, 60]);
+    }
+
+    #[test]
+    fn only_a_recent_sample_is_current() {
+        let mut usage = Usage::default();
+        [0, 20, 40].into_iter().for_each(|second| record(&mut usage, second, 0));
+        let current = |second: i64| {
+            let samples = usage.history.samples(Period::Now, Timestamp(second * 1_000_000));
+            Vec::from_iter(samples.iter().map(|sample| sample.time))
+        };
+        assert_eq!([current(41), current(100)], [vec![40], vec![]]);
     }
 }

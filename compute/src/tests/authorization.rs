@@ -7,7 +7,7 @@ use super::cloud::{ADMIN, ALICE, BOB, Cloud, OF_DOMAIN, PUBLIC_KEY, READER, on_c
 
 const OPEN: [&str; 3] = ["GET /", "GET /v2", "GET /v2.1"];
 /// What a member of any project may call: it is about the cloud, or about the caller's own project.
-const FOR_ANY_MEMBER: [&str; 26] = [
+const FOR_ANY_MEMBER: [&str; 27] = [
     "GET /v2.1/extensions",
     "GET /v2.1/extensions/{alias}",
     "GET /v2.1/flavors",
@@ -25,6 +25,7 @@ const FOR_ANY_MEMBER: [&str; 26] = [
     "GET /v2.1/os-security-groups",
     "GET /v2.1/os-server-events",
     "GET /v2.1/os-server-groups",
+    "GET /v2.1/os-server-metrics",
     "GET /v2.1/servers",
     "GET /v2.1/servers/detail",
     "POST /v2.1/os-certificates",

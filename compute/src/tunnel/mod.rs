@@ -14,6 +14,7 @@ mod metadata;
 mod requests;
 mod snapshots;
 mod sockets;
+mod usage;
 mod volume_relay;
 mod volume_sockets;
 
@@ -37,6 +38,7 @@ pub use metadata::metadata_router;
 pub use requests::{HostDiagnostics, Request, Response, respond};
 pub use snapshots::RemoteSnapshots;
 pub use sockets::{serve_network, serve_socket};
+pub use usage::{HostUsage, RecentUsage};
 pub use volume_sockets::VolumeSockets;
 
 /// What a host asks a gateway for.

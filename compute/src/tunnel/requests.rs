@@ -3,7 +3,7 @@
 use kodiak_service::{Error, Result};
 use serde::{Deserialize, Serialize};
 
-use super::{ByteStream, Dial, Endpoint, Tunnel, splice};
+use super::{ByteStream, Dial, Endpoint, HostUsage, Tunnel, splice};
 use crate::Compute;
 use crate::hypervisor::{Driver, Hypervisor};
 use crate::model::guest::{Diagnostics, ServerId};
@@ -31,6 +31,10 @@ pub enum Request {
     Diagnostics {
         server: ServerId,
     },
+    /// Only for a host whose inventory has `reports_usage`.
+    Usage {
+        period: Period,
+    },
 }
 
 /// A host's response. Its content is shown to the server's owner and is not trusted otherwise.
@@ -41,6 +45,7 @@ pub enum Response {
     ConsoleLog(String),
     Metrics(Vec<Sample>),
     Diagnostics(HostDiagnostics),
+    Usage(HostUsage),
 }
 
 /// A guest's counters, and the driver that runs it.
@@ -64,6 +69,7 @@ pub async fn respond(hypervisor: &Hypervisor, dial: &dyn Dial, request: Request)
             hypervisor.console_log(&server, lines).await.map(Response::ConsoleLog)
         }
         Request::Metrics { server, period } => hypervisor.metrics(&server, period).map(Response::Metrics),
+        Request::Usage { period } => Ok(Response::Usage(hypervisor.usage(period))),
         Request::Diagnostics { server } => {
             let counters = hypervisor.diagnostics(&server).await?;
             Ok(Response::Diagnostics(HostDiagnostics { counters, driver: hypervisor.driver() }))

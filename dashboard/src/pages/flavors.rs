@@ -1,15 +1,14 @@
-//! Flavors and hypervisors.
+//! Flavors.
 
 use serde::Deserialize;
 
-use super::hosts::{self, drain, enable};
+use crate::api::Named;
 use crate::api::Service::Nova;
-use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::Result;
 use crate::i18n::t;
-use crate::resource::{Kind, View, action, handler, view};
-use crate::ui::{Badge, Cell, Choice, Field, Form, Meter, Tone, count, gibibytes, mebibytes};
+use crate::resource::{Kind, View, action, view};
+use crate::ui::{Choice, Field, Form, count, gibibytes, mebibytes};
 
 pub static FLAVORS: Kind = Kind {
     slug: "flavors",
@@ -24,25 +23,6 @@ pub static FLAVORS: Kind = Kind {
     view: view::<Flavor>,
     create: &[action!(create, t("Create flavor"))],
     delete: Some("openstack flavor delete {id}"),
-    ..Kind::BASE
-};
-
-pub static HYPERVISORS: Kind = Kind {
-    slug: "hypervisors",
-    title: t("Hypervisors"),
-    icon: "server",
-    empty: t("No hypervisor has registered. Run kodiak doctor to see what is missing."),
-    service: Nova,
-    path: "/os-hypervisors",
-    list_suffix: "/detail",
-    one: "hypervisor",
-    many: "hypervisors",
-    // Later microversions omit the usage.
-    microversion: Some("compute 2.87"),
-    view: view::<Hypervisor>,
-    actions: &[action!(drain, t("Drain")), action!(enable, t("Enable"))],
-    prominent: &["drain", "enable"],
-    related: Some(handler!(hosts::related)),
     ..Kind::BASE
 };
 
@@ -93,46 +73,4 @@ async fn create(_: Context) -> Result<Form> {
         ])
         .command("openstack flavor create --vcpus {vcpus} --ram {ram} --disk {disk} {name}")
         .send(Nova.post("/flavors"), "flavor"))
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Hypervisor {
-    id: Id,
-    hypervisor_hostname: String,
-    hypervisor_type: String,
-    state: String,
-    status: String,
-    running_vms: u64,
-    vcpus: i64,
-    vcpus_used: u64,
-    memory_mb: i64,
-    memory_mb_used: u64,
-    local_gb: i64,
-    local_gb_used: u64,
-}
-
-impl From<Hypervisor> for View {
-    fn from(host: Hypervisor) -> View {
-        let state = match (host.state.as_str(), host.status.as_str()) {
-            ("down", _) => Badge::new(t("Down"), Tone::Bad),
-            (_, "disabled") => Badge::of("disabled"),
-            (state, _) => Badge::of(state),
-        };
-        View::new(Named { id: host.id, name: host.hypervisor_hostname })
-            .column(t("Status"), Cell::Badge(state))
-            .column(t("Servers"), count(host.running_vms))
-            .column(t("vCPUs"), Cell::Meter(Meter::new(t("vCPUs"), host.vcpus_used, host.vcpus, count)))
-            .column(
-                t("Memory"),
-                Cell::Meter(Meter::new(t("Memory"), host.memory_mb_used, host.memory_mb, mebibytes)),
-            )
-            .column(
-                t("Disk"),
-                Cell::Meter(Meter::new(t("Disk"), host.local_gb_used, host.local_gb, gibibytes)),
-            )
-            .fact(t("Type"), host.hypervisor_type)
-            .only_if(host.state == "up", &["drain"])
-            .only_if(host.status == "disabled", &["enable"])
-    }
 }

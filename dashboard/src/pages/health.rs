@@ -5,6 +5,7 @@ mod disks;
 pub mod findings;
 mod jobs;
 mod picture;
+mod services;
 mod settings;
 mod sites;
 
@@ -13,7 +14,9 @@ use askama::Template;
 use self::findings::Findings;
 pub use self::jobs::OPERATIONS;
 use self::picture::Picture;
+pub use self::picture::disks_of;
 use super::chart::{Chart, Series};
+use super::machines::Fleet;
 use crate::api::{Service, url};
 use crate::context::Context;
 use crate::error::Result;
@@ -52,7 +55,10 @@ const LABELS: &[(&str, Text)] = &[
 
 #[derive(Template)]
 #[template(path = "health.html")]
-struct Summary(Vec<(String, String)>);
+struct Report {
+    title: Text,
+    lines: Vec<(String, String)>,
+}
 
 fn translated(known: &[(&str, Text)], name: &str) -> String {
     known.iter().find(|(key, _)| *key == name).map_or(name, |(_, text)| text.translated()).to_owned()
@@ -63,19 +69,24 @@ pub fn labelled((label, text): &(String, String)) -> (String, String) {
     (translated(LABELS, label), text.clone())
 }
 
+/// A card with the lines of `kodiak status` whose English labels are chosen.
+pub fn report(title: Text, assessment: &Assessment, is_chosen: fn(&str) -> bool) -> Html {
+    let lines = assessment.lines.iter().filter(|(label, _)| is_chosen(label));
+    Html::of(&Report { title, lines: lines.map(labelled).collect() })
+}
+
 pub async fn page(cx: Context) -> Result<Page> {
-    let (assessment, status) = tokio::try_join!(
-        cx.fetch::<Assessment>(Service::Admin.get("/health"), ""),
-        cx.fetch::<Status>(Service::Admin.get("/status"), "")
-    )?;
+    let (fleet, status) =
+        tokio::try_join!(Fleet::get(&cx), cx.fetch::<Status>(Service::Admin.get("/status"), ""))?;
+    let assessment = &fleet.assessment;
 
     let mut page = Page::new(t("Health"));
     page.status = Some(verdict(&assessment.health));
     let (current, blocks) = match cx.param("tab") {
-        "sites" => ("sites", sites::blocks(&cx, &assessment).await),
+        "sites" => ("sites", sites::blocks(&cx, assessment).await),
         "settings" => ("settings", settings::blocks(&cx).await?),
         "details" => ("details", details::blocks(&status)),
-        _ => ("", summary(&cx, &assessment, &status)),
+        _ => ("", summary(&cx, &fleet, &status)),
     };
     let tabs = [
         ("", t("Summary")),
@@ -91,18 +102,20 @@ pub async fn page(cx: Context) -> Result<Page> {
     Ok(page)
 }
 
-fn summary(cx: &Context, assessment: &Assessment, status: &Status) -> Vec<Html> {
+fn summary(cx: &Context, fleet: &Fleet, status: &Status) -> Vec<Html> {
+    let assessment = &fleet.assessment;
     let this_node = || (status.nodes.len() > 1).then(|| t("on this node").into());
     let charts = vec![
         Html::of(&Chart::new(t("Requests a second"), &status.traffic, &RATE).about(this_node())),
         Html::of(&Chart::new(t("Latency (ms)"), &status.traffic, &LATENCY).about(this_node())),
     ];
-    let mut blocks = vec![
-        Html::of(&Picture::new(&status.nodes, &assessment.disks)),
+    let mut blocks = vec![Html::of(&Picture::new(fleet))];
+    blocks.extend(services::table(assessment).map(|table| Html::of(&table)));
+    blocks.extend([
         Html::of(&Findings::new(&assessment.findings)),
-        Html::of(&Summary(assessment.lines.iter().map(labelled).collect())),
+        report(t("Summary"), assessment, |_| true),
         Html::of(&Tiles(charts)),
-    ];
+    ]);
     // Without a database there is no job queue.
     if cx.key().is_none() {
         blocks.push(Html::of(&jobs::table(status)));

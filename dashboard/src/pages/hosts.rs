@@ -3,35 +3,85 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::flavors::HYPERVISORS;
+use super::machines;
 use super::server_actions::action_call;
 use super::servers::{SERVERS, Server};
-use crate::api::Id;
 use crate::api::Service::{Admin, Nova};
+use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Result, optional};
 use crate::i18n::t;
+use crate::resource::{Kind, View, action, view};
 use crate::status::Drain;
 use crate::ui::{Badge, Cell, Choice, Facts, Field, Form, Html, Tone, count};
 
-#[derive(Deserialize)]
-struct Host {
+/// Holds the forms of hosts, and lets the search find them. Its pages redirect to those of [`machines`].
+pub static HYPERVISORS: Kind = Kind {
+    slug: "hypervisors",
+    title: t("Machines"),
+    icon: "machine",
+    service: Nova,
+    path: "/os-hypervisors",
+    list_suffix: "/detail",
+    one: "hypervisor",
+    many: "hypervisors",
+    // Later microversions omit the allocations.
+    microversion: Some("compute 2.87"),
+    view: view::<Host>,
+    actions: &[action!(drain, t("Drain")), action!(enable, t("Enable"))],
+    ..Kind::BASE
+};
+
+/// A hypervisor. The amounts that are `used` are allocations.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Host {
+    pub id: Id,
     state: String,
     status: String,
-    service: HostService,
+    pub service: HostService,
+    pub host_ip: Option<String>,
+    pub running_vms: u64,
+    pub vcpus: i64,
+    pub vcpus_used: u64,
+    pub memory_mb: i64,
+    pub memory_mb_used: u64,
+    pub local_gb: i64,
+    pub local_gb_used: u64,
 }
 
-#[derive(Deserialize)]
-struct HostService {
+#[derive(Default, Deserialize)]
+pub struct HostService {
     id: Id,
-    host: Id,
+    pub host: Id,
+    pub disabled_reason: Option<String>,
+}
+
+impl Host {
+    pub fn name(&self) -> &str {
+        &self.service.host.0
+    }
+
+    pub fn is_up(&self) -> bool {
+        self.state == "up"
+    }
+
+    pub fn is_disabled(&self) -> bool {
+        self.status == "disabled"
+    }
+}
+
+impl From<Host> for View {
+    fn from(host: Host) -> View {
+        View::new(Named { id: host.id, name: host.service.host.0 })
+    }
 }
 
 async fn service(cx: &Context) -> Result<HostService> {
     Ok(HYPERVISORS.get::<Host>(cx).await?.service)
 }
 
-pub async fn drain(cx: Context) -> Result<Form> {
+async fn drain(cx: Context) -> Result<Form> {
     let host = service(&cx).await?.host;
     Ok(Form::about(t("Drain"), &host.0)
         .warning(t(
@@ -44,11 +94,11 @@ pub async fn drain(cx: Context) -> Result<Form> {
         ))
         .command("kodiak host drain {cold?--cold:} {host}")
         .bind("host", &host.0)
-        .then(HYPERVISORS.href(&cx.id()))
+        .then(machines::href(&host.0))
         .request(move |input| Admin.post(format!("/hosts/{host}/drain")).json(Value::Object(input.0))))
 }
 
-pub async fn enable(cx: Context) -> Result<Form> {
+async fn enable(cx: Context) -> Result<Form> {
     let service = service(&cx).await?;
     Ok(Form::about(t("Enable"), &service.host.0)
         .note(t("The host gets new servers again."))
@@ -57,24 +107,15 @@ pub async fn enable(cx: Context) -> Result<Form> {
         .call(Nova.put(format!("/os-services/{}", service.id)).json(json!({ "status": "enabled" }))))
 }
 
-/// The latest drain, and the servers of all projects on this host.
-pub async fn related(cx: Context) -> Result<Vec<Html>> {
-    let host: Host = HYPERVISORS.get(&cx).await?;
-    let name = &host.service.host;
-    let on_host = SERVERS.list(&cx).query("all_tenants", "true").query("host", &name.0);
-    let (drain, servers) = tokio::join!(
-        cx.fetch::<Drain>(Admin.get(format!("/hosts/{name}/drain")), ""),
-        SERVERS.table(&cx, on_host)
-    );
-
-    let servers = servers?.empty("", t("This host has no servers.")).section([]);
+/// The card of the host's latest drain, while that is of interest.
+pub async fn latest_drain(cx: &Context, host: &Host) -> Result<Option<Html>> {
+    let drain = cx.fetch::<Drain>(Admin.get(format!("/hosts/{}/drain", host.service.host)), "").await;
     // Since the drain, the host may have been enabled and got new servers.
     let is_current = |drain: &Drain| {
         let was_emptied = drain.remaining.is_empty() && drain.error.is_none();
-        drain.is_running || host.status == "disabled" && (!was_emptied || servers.rows.is_empty())
+        drain.is_running || host.is_disabled() && (!was_emptied || host.running_vms == 0)
     };
-    let drain = optional(drain)?.filter(is_current);
-    Ok(drain.map(drain_card).into_iter().chain([Html::of(&servers)]).collect())
+    Ok(optional(drain)?.filter(is_current).map(drain_card))
 }
 
 fn drain_card(drain: Drain) -> Html {

@@ -21,6 +21,7 @@ pub mod images;
 pub mod keypairs;
 pub mod launch;
 pub mod login;
+pub mod machines;
 pub mod manual;
 pub mod multipart;
 pub mod networks;
@@ -43,6 +44,7 @@ mod server_actions;
 pub mod servers;
 pub mod topology;
 pub mod transfer;
+mod usage;
 pub mod users;
 pub mod volumes;
 
@@ -60,11 +62,11 @@ pub static KINDS: &[&Kind] = &[
     &bucket_settings::SETTINGS,
     &buckets::BUCKETS,
     &flavors::FLAVORS,
-    &flavors::HYPERVISORS,
     &floating_ips::FLOATING_IPS,
     &groups::GROUPS,
     &groups::ROLES,
     &health::OPERATIONS,
+    &hosts::HYPERVISORS,
     &images::IMAGES,
     &keypairs::KEYPAIRS,
     &launch::LAUNCHES,

@@ -5,6 +5,7 @@ mod store;
 use std::collections::HashMap;
 
 use askama::Template;
+use futures_util::future::OptionFuture;
 use serde::Deserialize;
 
 use super::{buckets::BUCKETS, images::IMAGES, networks::NETWORKS, servers::SERVERS, volumes::VOLUMES};
@@ -104,13 +105,15 @@ async fn project(cx: &Context) -> Result<Overview> {
 
 /// The sections that have entries, or failed to load.
 async fn resources(cx: &Context) -> Vec<Html> {
-    let tables: [_; 3] =
-        tokio::join!(first(cx, &SERVERS), first(cx, &BUCKETS), super::servers::recent_events(cx)).into();
+    // An administrator has the servers of all projects further up.
+    let servers = OptionFuture::from((!cx.session.is_admin).then(|| first(cx, &SERVERS)));
+    let (servers, buckets, events) =
+        tokio::join!(servers, first(cx, &BUCKETS), super::servers::recent_events(cx));
     let block = |table: Result<Table>| match optional(table) {
         Ok(table) => table.filter(|table| !table.rows.is_empty()).map(|table| Html::of(&table)),
         Err(error) => Some(Html::of(&error)),
     };
-    tables.into_iter().filter_map(block).collect()
+    servers.into_iter().chain([buckets, events]).filter_map(block).collect()
 }
 
 async fn first(cx: &Context, kind: &Kind) -> Result<Table> {

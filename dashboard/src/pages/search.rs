@@ -27,8 +27,11 @@ pub async fn results(cx: Context) -> Html {
     let wanted = text.to_lowercase();
     let mut pages: Vec<Link> = sections(&cx).into_iter().flat_map(|section| section.links).collect();
     pages.push(Link::new(t("Manual"), "/manual").icon("file"));
-    let is_listed =
-        |kind: &Kind| kind.slug == "subnets" || pages.iter().any(|page| page.href == kind.crumb().href);
+    let is_listed = |kind: &Kind| match kind.slug {
+        "subnets" => true,
+        "hypervisors" => cx.session.is_admin,
+        _ => pages.iter().any(|page| page.href == kind.crumb().href),
+    };
     let kinds = KINDS.iter().filter(|kind| !text.is_empty() && is_listed(kind));
     let searches: Vec<_> = kinds.map(|kind| resources(&cx, kind, text)).collect();
     let (resources, objects, keys) =

@@ -1,5 +1,6 @@
 //! Servers (Nova): the list, the detail page and its tabs.
 
+pub mod all_projects;
 mod backups;
 mod disks;
 mod events;
@@ -18,10 +19,12 @@ use self::backups::{back_up, schedule};
 use self::disks::{availability, delete, move_to_store};
 pub use self::events::recent_events;
 use self::restore_points::roll_back;
+pub use self::usage::{Samples, with_cpu};
 use super::hosts::migrate;
 use super::images::IMAGES;
 use super::images::ova::import_ova;
 use super::keypairs::KEYPAIRS;
+use super::machines;
 use super::schedules::{SCHEDULE, Schedule};
 use super::server_actions::*;
 use super::volumes::{ROOT_IMAGES, Volume};
@@ -30,7 +33,7 @@ use crate::api::{Id, Named};
 use crate::context::Context;
 use crate::error::{Error, Result};
 use crate::i18n::{Text, t};
-use crate::resource::{Kind, Tab, View, action, detail_frame, handler, view};
+use crate::resource::{Kind, Tab, View, action, detail_frame, handler, list_page_of, view};
 use crate::ui::{Badge, Cell, Code, Facts, Form, Html, Link, Notice, Page, Table, Tone, mebibytes};
 
 const LOG_LINES: u32 = 500;
@@ -108,6 +111,7 @@ pub struct Server {
     #[serde(flatten)]
     pub named: Named,
     pub status: String,
+    tenant_id: Option<Id>,
     #[serde(rename = "OS-EXT-STS:task_state")]
     task: Option<String>,
     pub flavor: Flavor,
@@ -191,6 +195,10 @@ impl Server {
         is_marked && self.image().is_none()
     }
 
+    fn host_cell(&self) -> Cell {
+        self.host.as_deref().map_or(Cell::Empty, |host| Cell::Link(machines::link(host)))
+    }
+
     fn schedule(&self) -> Schedule {
         Schedule::of(&SERVERS, &self.metadata)
     }
@@ -221,7 +229,7 @@ impl From<Server> for View {
         let groups: Vec<&str> = server.security_groups.iter().map(|group| group.name.as_str()).collect();
         let mut view = View::new(server.named.clone()).status(shown);
         if server.domain.is_some() {
-            view = view.column(t("Host"), server.host.clone());
+            view = view.column(t("Host"), server.host_cell());
         }
         view.column(t("HA"), server.is_highly_available())
             .column(t("Private IP"), addresses(false))
@@ -255,6 +263,27 @@ impl From<Server> for View {
                 server.metadata.into_iter().filter(|(key, _)| key != SCHEDULE && key != HIGHLY_AVAILABLE),
             )
     }
+}
+
+/// Administrators have a second tab, with the servers of all projects.
+pub async fn list_page(cx: Context) -> Result<Page> {
+    let is_all = cx.param("tab") == "all";
+    let mut page = if is_all {
+        let empty = if cx.param("q").is_empty() { SERVERS.empty } else { t("Nothing matches your search.") };
+        let mut page =
+            Page::new(SERVERS.title).block(&all_projects::page(&cx).await?.empty(SERVERS.icon, empty));
+        page.search = Some(t("Search by name"));
+        page
+    } else {
+        list_page_of(&SERVERS, cx.clone()).await?
+    };
+    if cx.session.is_admin {
+        page.tabs = vec![
+            Link::new(t("This project"), SERVERS.crumb().href).current(!is_all),
+            Link::new(t("All projects"), all_projects::HREF).current(is_all),
+        ];
+    }
+    Ok(page)
 }
 
 async fn launch(cx: Context) -> Result<Form> {

@@ -96,6 +96,14 @@ impl Meter {
         Meter { label, used: format(used), limit: limit.map(format), percent, is_share: false, tone }
     }
 
+    /// A share in percent, such as that of busy CPUs.
+    pub fn percent(label: Text, percent: f64) -> Meter {
+        Meter {
+            is_share: true,
+            ..Meter::new(label, percent.round() as u64, 100, |value| format!("{value}%"))
+        }
+    }
+
     /// Shows work that is under way, for which a full bar is no warning.
     pub fn without_warning(self) -> Meter {
         Meter { tone: Tone::Good, ..self }

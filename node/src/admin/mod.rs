@@ -6,6 +6,7 @@ pub mod commands;
 mod dashboard_commands;
 mod nodes;
 pub mod signed;
+mod usage;
 mod views;
 
 use std::collections::BTreeMap;
@@ -70,6 +71,7 @@ pub fn start(running: &Arc<RunningNode>, wiring: &mut Wiring<'_>) -> anyhow::Res
         .get("/admin/v1/keys", "cloud_admin", keys)
         .get("/admin/v1/capacity", "cloud_admin", pools)
         .get("/admin/v1/chunks", "cloud_admin", chunks)
+        .get("/admin/v1/nodes/{name}/usage", "cloud_admin", usage::show)
         .post("/admin/v1/jobs/{id}/retry", "RetryJobs", actions::retry_job)
         .post("/admin/v1/checkpoints", "CreateCheckpoint", actions::create_checkpoint)
         .get("/admin/v1/hosts/{name}/drain", "cloud_admin", actions::show_drain)

@@ -13,7 +13,7 @@ use kodiak_service::frame::{Frame, framed};
 use kodiak_service::{Error, Result};
 
 pub use super::capacity::Capacity;
-use super::{Admin, REQUEST_TIMEOUT, assess, keys, pools, status};
+use super::{Admin, REQUEST_TIMEOUT, assess, keys, pools, status, usage};
 use crate::config::settings::Settings;
 use crate::running_node::RunningNode;
 
@@ -29,6 +29,7 @@ pub fn router(
         .route("/admin/v1/health", get(assess))
         .route("/admin/v1/keys", get(keys))
         .route("/admin/v1/capacity", get(pools))
+        .route("/admin/v1/nodes/{name}/usage", get(usage::show))
         .layer(middleware::from_fn_with_state(s3, authorize))
         .with_state(Arc::new(admin));
     let errors = kodiak_service::error::keystone;

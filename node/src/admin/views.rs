@@ -1,9 +1,11 @@
 //! Converts the health of the store to the responses of the admin API.
 
+use kodiak_compute::MachineUsage;
 use kodiak_dashboard::status::{self, Assessment};
 
 use crate::finding::Finding;
-use crate::health::{Disk, Pool, Summary};
+use crate::health::{Disk, Machine, Placed, Pool, Summary};
+use crate::report::Drive;
 use crate::traffic::Rate;
 
 impl From<&Summary> for Assessment {
@@ -16,6 +18,8 @@ impl From<&Summary> for Assessment {
         assessment.findings = summary.findings.iter().cloned().map(Into::into).collect();
         assessment.disks = summary.disks.iter().map(Into::into).collect();
         assessment.traffic = summary.traffic.iter().map(Into::into).collect();
+        assessment.machines = summary.machines.iter().map(Into::into).collect();
+        assessment.services = summary.services().into_iter().map(Into::into).collect();
         assessment
     }
 }
@@ -43,6 +47,52 @@ impl From<&Disk> for status::Disk {
         view.available_bytes = disk.available_bytes;
         view.partitions = disk.partitions;
         view.missing_partitions = disk.missing_partitions;
+        view.directories = disk.locations.iter().map(|it| it.directory.display().to_string()).collect();
+        for drive in disk.locations.iter().flat_map(|it| &it.drives).map(status::Drive::from) {
+            if !view.drives.contains(&drive) {
+                view.drives.push(drive);
+            }
+        }
+        view
+    }
+}
+
+impl From<&Drive> for status::Drive {
+    fn from(drive: &Drive) -> Self {
+        let mut view = Self::default();
+        view.path.clone_from(&drive.path);
+        view.model.clone_from(&drive.model);
+        view.serial.clone_from(&drive.serial);
+        view
+    }
+}
+
+impl From<&Machine> for status::Machine {
+    fn from(machine: &Machine) -> Self {
+        let mut view = Self::default();
+        view.name.clone_from(&machine.name);
+        view.problem.clone_from(&machine.problem);
+        view.devices = machine.devices.iter().cloned().collect();
+        view.address = machine.address.map(|ip| ip.to_string());
+        view.version = machine.state.as_ref().map(|state| state.version.clone());
+        view.usage = machine.state.as_ref().and_then(|state| usage(&state.usage));
+        view
+    }
+}
+
+/// Both types have the same JSON, because the compute API serves the usage of joined hosts.
+fn usage(usage: &MachineUsage) -> Option<status::Usage> {
+    serde_json::from_slice(&serde_json::to_vec(usage).ok()?).ok()
+}
+
+impl From<Placed> for status::PlacedService {
+    fn from(placed: Placed) -> Self {
+        let mut view = Self::default();
+        view.name = placed.name.to_owned();
+        view.health = placed.health.to_string();
+        view.active = placed.active;
+        view.standbys = placed.standbys;
+        view.members = placed.members;
         view
     }
 }

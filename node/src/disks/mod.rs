@@ -1,6 +1,8 @@
 //! Finds the disks under the devices.
 
+mod drives;
 pub(crate) mod indexes;
+pub(crate) mod locations;
 pub(crate) mod pools;
 
 use std::collections::{BTreeMap, BTreeSet};

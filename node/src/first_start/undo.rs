@@ -17,6 +17,7 @@ use super::{Shape, check_unused};
 use crate::config::data::{self, CONFIG};
 use crate::config::settings::Settings;
 use crate::control_plane::binding::history;
+use crate::disks::locations;
 use crate::operator;
 use crate::placement;
 
@@ -25,7 +26,8 @@ pub(crate) const MARKER: &str = "first-start";
 /// What a start creates in the data directory, besides its devices, its lock and its log.
 const NAMES: [&str; 8] =
     [CONFIG, data::PLACEMENT_KEY, data::IDENTITY_KEY, "rings", "tls", "openrc", "clouds.yaml", "database.id"];
-const PREFIXES: [&str; 5] = ["admin-keys", "control.db", history::FILE, "devices-", "positions-"];
+const PREFIXES: [&str; 6] =
+    ["admin-keys", locations::FILE, "control.db", history::FILE, "devices-", "positions-"];
 
 /// A first start that is in progress.
 pub struct FirstStart {

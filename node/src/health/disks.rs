@@ -6,6 +6,7 @@ use kodiak_storage_api::Placement;
 
 use super::Node;
 use crate::finding::{Code, Finding};
+use crate::report::Location;
 
 /// A disk, with all the devices on it.
 #[derive(Default)]
@@ -26,6 +27,8 @@ pub struct Disk {
     pub partitions: u64,
     /// Those that wait for backfill.
     pub missing_partitions: u64,
+    /// Where the devices are, as far as the node says.
+    pub locations: Vec<Location>,
 }
 
 /// A failed device, and a node that is down, each get an entry of their own.
@@ -47,6 +50,7 @@ pub fn of(placement: &Placement, node: &Node) -> Vec<Disk> {
         let id = report.disks.get(name).filter(|_| !device.failed).ok_or(name);
         let disk = disks.entry(id).or_insert_with(|| new(problem));
         disk.devices.push(name.clone());
+        disk.locations.extend(report.locations.get(name).cloned());
         disk.class = classes.get(&(node.name.as_str(), name.as_str())).map(|class| (*class).to_owned());
         if !device.failed {
             let holdings = node.holdings().iter().filter(|holding| holding.device == *name);

@@ -14,10 +14,10 @@ use serde::Serialize;
 
 use self::classes::Class;
 use super::facts::Gathered;
-use super::failover::Failover;
+use super::failover::{Failover, Placed};
 use super::margin::{Margin, Margins, margins};
 use super::moves::{self, Move};
-use super::{Disk, Node, Pool, Transfers, agreement, cloud, disks, pools};
+use super::{Disk, Machine, Node, Pool, Transfers, agreement, cloud, disks, machines, pools};
 use crate::config::settings::Settings;
 use crate::finding::{Code, Finding, Severity};
 use crate::layout::{PolicyLayout, Shortfall};
@@ -124,6 +124,8 @@ pub struct Summary {
     #[serde(skip)]
     pub(crate) pools: Vec<Pool>,
     #[serde(skip)]
+    pub(crate) machines: Vec<Machine>,
+    #[serde(skip)]
     pub(crate) traffic: Vec<Rate>,
     /// Why each node's last reload failed, by node name.
     #[serde(skip)]
@@ -185,6 +187,7 @@ impl Summary {
             advice: Vec::new(),
             disks: nodes.iter().flat_map(|node| disks::of(placement, node)).collect(),
             pools: pools::of(placement, nodes),
+            machines: nodes.iter().map(|node| machines::of(placement, node)).collect(),
             traffic: Vec::new(),
             reload_errors: HashMap::new(),
         };
@@ -225,6 +228,10 @@ impl Summary {
         self.findings.sort_by_key(|finding| Reverse(finding.severity));
         self.health = Health::of(&self.findings);
         self.advice = self.findings.iter().map(|finding| finding.message.clone()).collect();
+    }
+
+    pub(crate) fn services(&self) -> Vec<Placed> {
+        self.failover.placed()
     }
 
     pub(super) fn node_count(&self) -> usize {
@@ -386,11 +393,13 @@ impl Summary {
             let name = &device.name;
             if device.failed {
                 let reason = report.failure(name);
+                let known = report.locations.get(name).filter(|it| !it.drives.is_empty());
+                let disk = known.map(|it| format!(" Disk: {}.", it.describe(true))).unwrap_or_default();
                 self.add_of_device(
                     node,
                     name,
                     Code::DEVICE_FAILED,
-                    format!("Device {name} of node {node} has failed: {reason}."),
+                    format!("Device {name} of node {node} has failed: {reason}.{disk}"),
                 );
                 continue;
             }

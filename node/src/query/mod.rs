@@ -32,6 +32,8 @@ pub enum Query {
     Report,
     /// The response is a [`kodiak_storage_node::repair::survey::Survey`].
     Survey(Scope),
+    /// The response is a [`kodiak_compute::MachineUsage`].
+    Usage(kodiak_compute::UsagePeriod),
     /// The response is [`crate::health::Facts`].
     Facts,
     /// Asks the member to make a storage call to the caller. The response says whether that worked.

@@ -2,6 +2,7 @@
 
 mod checkpoint;
 mod failover;
+mod machine;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::finding::{Code, Finding};
 pub use checkpoint::CheckpointState;
 pub use failover::{DatabaseState, Replication, RouterState, Standby};
+pub use machine::{Drive, Location, MachineState};
 
 /// The part of a node's health that releases up to e5b74ca do not report.
 #[derive(Default, Serialize, Deserialize)]
@@ -73,6 +75,10 @@ pub struct Report {
     pub ip: Option<IpAddr>,
     /// The nodes whose machines do not answer this one at all.
     pub unreachable: BTreeSet<String>,
+    /// Where each device is, or was when it last worked.
+    pub locations: BTreeMap<String, Location>,
+    /// `None` up to release 0.4.0.
+    pub machine: Option<MachineState>,
 }
 
 impl Report {

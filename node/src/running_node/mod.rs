@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::Result;
 use kodiak_cluster::{Membership, TlsPeers};
+use kodiak_compute::MachineMonitor;
 use kodiak_proxy::observe::Observer;
 use kodiak_storage_api::jobs::Jobs;
 use kodiak_storage_node::Node;
@@ -61,6 +62,7 @@ pub struct RunningNode {
     pub observer: Arc<Observer>,
     pub(crate) chunks: ChunkCounter,
     pub traffic: Arc<History>,
+    pub(crate) machine: Arc<MachineMonitor>,
     pub reloader: Arc<Reloader>,
     pub shared_settings: Arc<SharedSettings>,
     pub root_key: Arc<RootKey>,
@@ -105,6 +107,20 @@ impl RunningNode {
 
     pub async fn send_alerts(&self) -> Infallible {
         self.alerts.run(|| self.reloader.settings(), || self.health.findings_in_background()).await
+    }
+
+    /// The future does not keep the node's devices open.
+    pub(crate) fn measure_machine(
+        &self,
+        mut stopped: watch::Receiver<bool>,
+    ) -> impl Future<Output = ()> + use<> {
+        let machine = self.machine.clone();
+        async move {
+            tokio::select! {
+                _ = stopped.wait_for(|stop| *stop) => {}
+                never = machine.run() => match never {},
+            }
+        }
     }
 
     pub async fn stock(&self) -> Result<Stock> {

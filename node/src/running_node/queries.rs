@@ -21,6 +21,7 @@ impl RunningNode {
     async fn respond(&self, caller: &str, query: Query) -> serde_json::Result<String> {
         match query {
             Query::Report => serde_json::to_string(&self.report()),
+            Query::Usage(period) => serde_json::to_string(&self.machine.usage(period)),
             Query::Survey(scope) => serde_json::to_string(&self.probe.survey(&scope).await),
             Query::Positions(sent) => serde_json::to_string(&self.witness.respond(caller, sent).await),
             Query::RootKey(theirs) => serde_json::to_string(&self.root_key.hear(theirs).await),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use kodiak_compute::UsagePeriod;
 use kodiak_storage_api::NodeError;
 use rustix::fs::StatVfsMountFlags;
 
@@ -13,7 +14,7 @@ use crate::database::Watcher;
 use crate::disks;
 use crate::finding::{Code, Finding};
 use crate::lifecycle::is_cut_off;
-use crate::report::{Report, RouterState};
+use crate::report::{MachineState, Report, RouterState};
 
 /// With less, the database and the configuration may soon fail to be written.
 const MIN_STATE_SPACE: u64 = 16 << 20;
@@ -126,6 +127,11 @@ impl RunningNode {
             file_systems: inventory.file_systems.clone(),
             disks: disks::of_devices(&inventory.file_systems),
             outage_groups: inventory.indexes.outage_groups(&inventory.file_systems),
+            locations: inventory.locations.clone(),
+            machine: Some(MachineState {
+                version: crate::process::version().to_owned(),
+                usage: self.machine.usage(UsagePeriod::Now),
+            }),
             leaving: inventory.leaving.clone(),
             losses: self.losses.losses(),
             suspect_partitions: suspects.map(|(tree, partition)| (tree, partition.number())).collect(),

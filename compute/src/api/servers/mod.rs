@@ -65,6 +65,7 @@ pub fn routes() -> Routes<Compute> {
         .get("/v2.1/servers/{id}/diagnostics", "os_compute_api:os-server-diagnostics", diagnostics::show)
         .post("/v2.1/servers/{id}/remote-consoles", "os_compute_api:os-remote-consoles", consoles::create)
         .get("/v2.1/servers/{id}/os-metrics", "os_compute_api:servers:show", metrics::show)
+        .get("/v2.1/os-server-metrics", "os_compute_api:servers:show", metrics::current)
         .get("/v2.1/servers/{id}/os-protection", "os_compute_api:servers:show", protection::show)
         .get("/v2.1/servers/{id}/os-restore-points", "os_compute_api:servers:show", restore_points::list)
         .and(events::routes())

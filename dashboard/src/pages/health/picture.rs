@@ -5,8 +5,9 @@ use askama::Template;
 use super::OPERATIONS;
 use crate::i18n::t;
 use crate::manual;
-use crate::status::{Disk, Node};
-use crate::ui::{Badge, Button, Meter, Tone, bytes, count, icon};
+use crate::pages::machines::{self, Fleet, Machine};
+use crate::status::{Assessment, Disk, Drive};
+use crate::ui::{Badge, Button, Html, Meter, Tone, bytes, count, icon};
 
 #[derive(Template)]
 #[template(path = "nodes.html")]
@@ -16,15 +17,28 @@ struct NodeBox {
     name: String,
     state: Badge,
     problem: Option<String>,
-    disks: Vec<DiskBox>,
+    disks: Html,
     buttons: Vec<Button>,
 }
+
+#[derive(Template)]
+#[template(path = "disks.html")]
+struct Disks(Vec<DiskBox>);
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<section class="card machine-disks" aria-label="{{ self::t("Disks") }}"><header><h2>{{ self::t("Disks") }}</h2></header>{{ self.0 }}</section>"#
+)]
+struct DisksCard(Html);
 
 struct DiskBox {
     name: String,
     class: Option<String>,
     state: Badge,
     meters: Vec<Meter>,
+    directories: Vec<String>,
+    drives: Vec<Drive>,
     failure: Option<Failure>,
     buttons: Vec<Button>,
 }
@@ -35,28 +49,43 @@ struct Failure {
 }
 
 impl Picture {
-    /// `nodes` also has the nodes without a disk.
-    pub fn new(nodes: &[Node], disks: &[Disk]) -> Picture {
-        Picture(nodes.iter().map(|node| NodeBox::new(node, disks, nodes.len() > 1)).collect())
+    /// A joined host has no disks of the store, so it is only shown while it is down.
+    pub fn new(fleet: &Fleet) -> Picture {
+        let shown = fleet.machines.iter().filter(|machine| machine.node.is_some() || machine.is_down());
+        Picture(shown.map(|machine| NodeBox::new(machine, &fleet.assessment)).collect())
+    }
+}
+
+/// The card of one node's disks. `None` if it has none, or is down.
+pub fn disks_of(node: &str, assessment: &Assessment) -> Option<Html> {
+    let disks = Disks::new(node, &assessment.disks);
+    (!disks.0.is_empty()).then(|| Html::of(&DisksCard(Html::of(&disks))))
+}
+
+impl Disks {
+    fn new(node: &str, all: &[Disk]) -> Disks {
+        // A node that is down has one entry, without devices.
+        let mut own = Vec::from_iter(all.iter().filter(|disk| disk.node == node && !disk.devices.is_empty()));
+        own.sort_by_key(|disk| disk.devices.first().map(|name| (name.len(), name.clone())));
+        Disks(own.into_iter().map(|disk| DiskBox::new(disk, all)).collect())
     }
 }
 
 impl NodeBox {
-    fn new(node: &Node, disks: &[Disk], has_peers: bool) -> NodeBox {
-        // A node that is down has one entry, without devices.
-        let (outages, mut own): (Vec<&Disk>, Vec<&Disk>) =
-            disks.iter().filter(|disk| disk.node == node.name).partition(|disk| disk.devices.is_empty());
-        let problem = outages.iter().find_map(|it| it.problem.clone());
-        own.sort_by_key(|disk| disk.devices.first().map(|name| (name.len(), name.clone())));
-        let offers = [("add_disk", problem.is_none()), ("drain_node", has_peers && !own.is_empty())];
+    fn new(machine: &Machine, assessment: &Assessment) -> NodeBox {
+        let disks = Disks::new(&machine.name, &assessment.disks);
+        let has_peers = assessment.machines.len() > 1;
+        let offers = [("add_disk", !machine.is_down()), ("drain_node", has_peers && !disks.0.is_empty())];
         let offered = offers.into_iter().filter(|(_, is_offered)| *is_offered);
 
         NodeBox {
-            buttons: offered.map(|(action, _)| OPERATIONS.button(action, &[("node", &node.name)])).collect(),
-            name: node.name.clone(),
-            state: if problem.is_some() { Badge::new(t("Down"), Tone::Bad) } else { Badge::of("up") },
-            problem,
-            disks: own.into_iter().map(|disk| DiskBox::new(disk, disks)).collect(),
+            buttons: offered
+                .map(|(action, _)| OPERATIONS.button(action, &[("node", &machine.name)]))
+                .collect(),
+            name: machine.name.clone(),
+            state: machine.status(),
+            problem: machine.node.as_ref().and_then(|node| node.problem.clone()),
+            disks: Html::of(&disks),
         }
     }
 }
@@ -79,6 +108,8 @@ impl DiskBox {
     fn new(disk: &Disk, all: &[Disk]) -> DiskBox {
         let name = disk.devices.join(", ");
         let class = disk.class.clone();
+        let directories = disk.directories.clone();
+        let drives = disk.drives.clone();
         let devices = disk.devices.iter().map(|name| ("device", name.as_str()));
         let target = Vec::from_iter([("node", disk.node.as_str())].into_iter().chain(devices));
         let buttons = ["replace_disk", "remove_disk"].map(|action| OPERATIONS.button(action, &target)).into();
@@ -88,7 +119,16 @@ impl DiskBox {
                 procedure: manual::href("recovery.md#a-disk-failed"),
             };
             let state = Badge::new(t("Failed"), Tone::Bad);
-            return DiskBox { name, class, state, meters: Vec::new(), failure: Some(failure), buttons };
+            return DiskBox {
+                name,
+                class,
+                state,
+                meters: Vec::new(),
+                directories,
+                drives,
+                failure: Some(failure),
+                buttons,
+            };
         }
 
         let mut meters = vec![Meter::new(t("Used"), used(disk), disk.size_bytes as i64, bytes)];
@@ -104,7 +144,7 @@ impl DiskBox {
             meters.push(Meter::new(t("Partitions"), filled, disk.partitions as i64, count).without_warning());
             state = Badge::new(t("Backfilling"), Tone::Warning);
         }
-        DiskBox { name, class, state, meters, failure: None, buttons }
+        DiskBox { name, class, state, meters, directories, drives, failure: None, buttons }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The administrator's part of the overview: health, capacity, traffic and the largest buckets.
+//! The administrator's part of the overview: health, capacity, servers, traffic and the largest buckets.
 
 use std::time::Duration;
 
@@ -13,12 +13,15 @@ use crate::i18n::{Text, t};
 use crate::pages::activity::{chunks, usage};
 use crate::pages::chart::{Chart, Scale, Series, Timeline};
 use crate::pages::health;
-use crate::status::{Assessment, Growth, Pool, Rate};
-use crate::ui::{Badge, Facts, Html, Link, Tiles, bytes, count};
+use crate::pages::machines::{self, Fleet};
+use crate::pages::servers::all_projects;
+use crate::status::{Growth, Pool, Rate};
+use crate::ui::{Badge, Facts, Html, Link, Tiles, Tone, bytes, count};
 
 /// The overview is the page after the login, so it must open while the store is unwell.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const SHOWN_FINDINGS: usize = 3;
+const SHOWN_SERVERS: usize = 5;
 /// A longer gap means that no node was running.
 const MAX_TRAFFIC_GAP_SECONDS: i64 = 150;
 const HOUR: u64 = 3600;
@@ -36,7 +39,7 @@ const ERRORS: [Series<Rate>; 1] =
 struct Verdict {
     badge: Badge,
     lines: Vec<(String, String)>,
-    findings: Vec<(Badge, String)>,
+    findings: Vec<(Badge, Link)>,
     further: usize,
 }
 
@@ -47,21 +50,22 @@ async fn in_time<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
 
 /// A section that cannot be loaded shows its error, and leaves the others.
 pub async fn blocks(cx: &Context) -> Vec<Html> {
-    let (assessment, pools, buckets, owners) = tokio::join!(
-        in_time(cx.fetch::<Assessment>(Service::Admin.get("/health"), "")),
+    let (fleet, pools, servers, buckets, owners) = tokio::join!(
+        in_time(Fleet::get(cx)),
         in_time(cx.fetch::<Vec<Pool>>(Service::Admin.get("/capacity"), "")),
+        in_time(servers(cx)),
         in_time(usage::largest(cx)),
         in_time(async { Ok(chunks::largest(cx).await) })
     );
     let failed = |title: Text, error: &Error| vec![Html::of(&Facts::failed(title, error))];
 
-    let mut cards =
-        assessment.as_ref().map_or_else(|error| failed(t("Health"), error), |it| vec![verdict(it)]);
+    let mut cards = fleet.as_ref().map_or_else(|error| failed(t("Health"), error), |it| vec![verdict(it)]);
     cards.extend(
         pools.map_or_else(|error| failed(t("Capacity"), &error), |it| it.iter().map(capacity).collect()),
     );
     let mut blocks = vec![Html::of(&Tiles(cards))];
-    blocks.extend(assessment.ok().map(|it| Html::of(&traffic(&it.traffic))));
+    blocks.extend(servers.unwrap_or_else(|error| failed(t("Servers"), &error)));
+    blocks.extend(fleet.ok().map(|it| Html::of(&traffic(&it.assessment.traffic))));
     if cx.has(Service::S3) {
         blocks.extend(buckets.unwrap_or_else(|error| failed(t("Largest buckets"), &error)));
     }
@@ -69,13 +73,26 @@ pub async fn blocks(cx: &Context) -> Vec<Html> {
     blocks
 }
 
-fn verdict(assessment: &Assessment) -> Html {
+/// The newest servers of all projects, if there are any.
+async fn servers(cx: &Context) -> Result<Vec<Html>> {
+    if !cx.has(Service::Nova) {
+        return Ok(Vec::new());
+    }
+    let mut table = all_projects::newest(cx, SHOWN_SERVERS).await?.section([]);
+    table.more = Some(Link::new(t("Show all"), all_projects::HREF));
+    Ok(Vec::from_iter((!table.rows.is_empty()).then(|| Html::of(&table))))
+}
+
+fn verdict(Fleet { assessment, machines, .. }: &Fleet) -> Html {
     let is_shown = |(label, _): &&(String, String)| matches!(label.as_str(), "Up" | "May fail" | "Repair");
-    let mut findings: Vec<(Badge, String)> = Vec::new();
-    for finding in &assessment.findings {
+    let down = machines.iter().filter(|machine| machine.status().tone == Tone::Bad);
+    let mut findings = Vec::from_iter(down.map(|machine| {
+        (machine.status(), Link::new(t("Machine {}").with(&machine.name), machines::href(&machine.name)))
+    }));
+    for finding in assessment.findings.iter().filter(|finding| finding.code != "node-down") {
         let title = health::findings::title(finding);
-        if findings.iter().all(|(_, listed)| *listed != title) {
-            findings.push((health::verdict(&finding.severity), title));
+        if findings.iter().all(|(_, listed)| listed.label != title) {
+            findings.push((health::verdict(&finding.severity), Link::new(title, "/health")));
         }
     }
 

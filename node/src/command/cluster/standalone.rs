@@ -8,9 +8,10 @@ use kodiak_storage_node::DeviceSettings;
 use serde_json::{Value, json};
 
 use super::dispersion::describe_lost_quorum;
-use super::status::gib;
+use super::status::{gib, place};
 use crate::config::running;
 use crate::config::settings::Settings;
+use crate::disks::locations;
 use crate::dispersion::partitions_without_quorum;
 use crate::object_plane::readiness::{DeviceHealth, Readiness};
 use crate::object_plane::standalone;
@@ -41,8 +42,13 @@ pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Va
     });
     let health = device_health(settings, readiness.as_ref())?;
     let mut devices = Vec::new();
+    let locations = locations::remembered(settings);
     for (device, health) in settings.storage.devices.iter().zip(&health) {
-        let (value, line) = describe(device, health);
+        let (mut value, mut line) = describe(device, health);
+        if let Some(location) = locations.get(&device.name) {
+            value["drives"] = json!(location.drives);
+            line += &format!("\n{:8} {}", "", place(location, health.problem.is_some()));
+        }
         devices.push(value);
         text += &line;
     }

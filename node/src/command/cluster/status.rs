@@ -17,6 +17,8 @@ use crate::dispersion::partitions_without_quorum;
 use crate::operator::Operator;
 use crate::output::say;
 use crate::placement;
+use crate::report::{Location, Report};
+use crate::text::printable;
 
 const EXAMPLES: &str = "Examples:
   kodiak cluster status --data /srv/kodiak
@@ -55,6 +57,11 @@ pub fn gib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 30)
 }
 
+/// A device's directory and its physical disks.
+pub fn place(location: &Location, has_failed: bool) -> String {
+    printable(&format!("{} on {}", location.directory.display(), location.describe(has_failed)))
+}
+
 fn cluster(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value, String)> {
     let mut operator = Operator::open(folder)?;
     // With everybody down the map of this machine's disk has to do.
@@ -68,11 +75,12 @@ fn cluster(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Value
     let statuses = operator.statuses();
     let responding = operator.skipping_failed(&statuses);
     let jobs = responding.jobs();
+    let reports = responding.reports();
     let strangers = other_users(&responding);
     for (index, (member, status)) in map.members.iter().zip(&statuses).enumerate() {
         let partitions = change::partitions_of(&map, &member.name)?;
-        text += &describe(member, status, partitions);
-        members.push(member_json(member, status, partitions));
+        text += &describe(member, status, &reports[index], partitions);
+        members.push(member_json(member, status, &reports[index], partitions));
         if strangers.contains(&member.name) {
             text += "\n    USER CONFIGURATION DIFFERS: this node rejects logins from other nodes. Make [[user]] \
              and database.url in its kodiak.toml, and its identity.key, match theirs, then restart it";
@@ -160,7 +168,12 @@ fn state(member: &Member) -> &'static str {
     }
 }
 
-fn describe(member: &Member, status: &Result<NodeStatus, String>, partitions: u64) -> String {
+fn describe(
+    member: &Member,
+    status: &Result<NodeStatus, String>,
+    report: &Report,
+    partitions: u64,
+) -> String {
     let holds = if member.is_stateless() {
         "no devices, no vote".to_owned()
     } else {
@@ -199,6 +212,9 @@ fn describe(member: &Member, status: &Result<NodeStatus, String>, partitions: u6
             gib(room.available),
             gib(room.total)
         );
+        if let Some(location) = report.locations.get(&room.name) {
+            text += &format!("\n    {:8} {}", "", place(location, room.failed));
+        }
     }
     text
 }
@@ -207,7 +223,12 @@ fn day(seconds: i64) -> String {
     OffsetDateTime::from_unix_timestamp(seconds).map_or_else(|_| "?".into(), |time| time.date().to_string())
 }
 
-fn member_json(member: &Member, status: &Result<NodeStatus, String>, partitions: u64) -> Value {
+fn member_json(
+    member: &Member,
+    status: &Result<NodeStatus, String>,
+    report: &Report,
+    partitions: u64,
+) -> Value {
     let mut value = json!({
         "name": member.name, "state": state(member), "address": member.address, "region": member.region,
         "zone": member.zone, "partitions": partitions, "up": status.is_ok(),
@@ -219,6 +240,11 @@ fn member_json(member: &Member, status: &Result<NodeStatus, String>, partitions:
             value["version"] = json!(status.version);
             value["certificate_expires"] = json!(status.certificate_expires);
             value["devices"] = json!(status.devices);
+            for (index, device) in status.devices.iter().enumerate() {
+                let Some(location) = report.locations.get(&device.name) else { continue };
+                value["devices"][index]["path"] = json!(location.directory);
+                value["devices"][index]["drives"] = json!(location.drives);
+            }
         }
         Err(problem) => value["problem"] = json!(problem),
     }

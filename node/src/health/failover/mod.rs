@@ -2,6 +2,7 @@
 
 mod database;
 mod external;
+mod placed;
 mod servers;
 mod singleton;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use super::Node;
 use super::margin::{Margin, Margins};
 use crate::finding::Finding;
 use crate::report::{DatabaseState, Report};
+pub(crate) use placed::Placed;
 pub(super) use servers::{Servers, Services};
 
 /// The report of each node that is up, by name.

@@ -9,8 +9,8 @@ use crate::text::printable;
 
 #[derive(Serialize)]
 pub(super) struct Roles {
-    active: Option<String>,
-    standbys: Vec<String>,
+    pub active: Option<String>,
+    pub standbys: Vec<String>,
 }
 
 /// What one node says.

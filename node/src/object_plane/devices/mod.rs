@@ -35,11 +35,12 @@ use crate::config::roles::{Role, Roles};
 use crate::config::running::ring_digest;
 use crate::config::settings::Settings;
 use crate::disks::indexes::IndexFileSystems;
-use crate::disks::nearest_existing;
 use crate::disks::pools::file_system_of;
+use crate::disks::{locations, nearest_existing};
 use crate::local::DeviceChange;
 use crate::mirror::Mirror;
 use crate::placement::placement;
+use crate::report::Location;
 use crate::witness::Witness;
 use undo::LastStep;
 
@@ -48,6 +49,7 @@ use undo::LastStep;
 pub struct Inventory {
     pub file_systems: BTreeMap<String, u64>,
     pub(crate) indexes: IndexFileSystems,
+    pub(crate) locations: BTreeMap<String, Location>,
     /// Removed from the cluster map, but still open.
     pub leaving: Vec<String>,
     /// Closed since the start.
@@ -63,13 +65,14 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    pub fn of(settings: &Settings) -> Inventory {
+    pub fn of(settings: &Settings, node: &Node) -> Inventory {
         // A device whose folder is gone keeps its share of the file system that held it.
         let file_system = |it: &DeviceSettings| Some((it.name.clone(), nearest_existing(&slot(it))?.1));
         let file_systems = settings.storage.devices.iter().filter_map(file_system).collect();
         Inventory {
             file_systems,
             indexes: IndexFileSystems::of(settings),
+            locations: locations::record_working(settings, &node.failed_devices()),
             rings: ring_digest(settings),
             object_rings: object_rings(settings),
             state_folder: settings.state_file("."),
@@ -316,6 +319,11 @@ impl Devices<'_> {
         };
         let (attached, file_system, opened) = current.with(open).await?;
         self.inventory.lock().file_systems.insert(name.clone(), file_system);
+        if opened.is_ok() {
+            let own = name.clone();
+            let found = current.with(move |settings| Ok(locations::record(settings, |it| it == own))).await?;
+            self.inventory.lock().locations.extend(found.into_iter().filter(|(it, _)| *it == name));
+        }
         // The device has a new index even if it could not be opened.
         self.apply(current).await?;
         opened?;

@@ -100,6 +100,7 @@ impl Devices<'_> {
         blocking(move || Ok(node.detach(&detached)?)).await?;
         tracing::info!(device = name, "device removed: its disk can be unmounted");
         self.inventory.lock().file_systems.remove(&name);
+        self.inventory.lock().locations.remove(&name);
         self.inventory.lock().removed.push(name);
         self.save_mirror().await
     }
