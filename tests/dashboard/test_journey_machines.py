@@ -64,7 +64,7 @@ def test_a_machine_died_so_what_is_down(three_machines, open_browser):
         expect(region(ui, "Usage").locator("polyline")).to_have_count(6)
         expect(region(ui, "Disks")).to_contain_text(re.compile(rf"{MODEL}.*SERIAL-{name}.*/dev/loop\d", re.S))
         assert f"{MODEL}, serial number SERIAL-{name}, /dev/loop" in cloud.kodiak("cluster", "status")
-    expect(fact(ui, "Roles")).to_contain_text("Hypervisor, Storage, Database primary")
+    expect(fact(ui, "Roles").locator("li")).to_contain_text(["Hypervisor", "Storage", "Database primary"])
     expect(rows(ui, "Servers").locator("td:first-child")).to_have_text([stranded, "shop"])
     ui.check("three-machine")
 
@@ -77,7 +77,7 @@ def test_a_machine_died_so_what_is_down(three_machines, open_browser):
     region(ui, "Health").get_by_role("link", name=f"Machine {victim}").click()
     ui.at(victim)
     expect(ui.page.locator(".title .badge")).to_have_text("Down")
-    expect(fact(ui, "Roles")).to_have_text("Hypervisor, Storage, Database member")
+    expect(fact(ui, "Roles").locator("li")).to_have_text(["Hypervisor", "Storage", "Database member"])
     expect(fact(ui, "Devices")).to_have_text("d1")
     expect(rows(ui, "Servers")).to_have_text([re.compile(re.escape(stranded) + r"\s*Host down")])
     remaining = region(ui, "The cloud without it")

@@ -119,14 +119,16 @@ def test_find_why_a_client_gets_403(cloud, log_in, user):
 
 
 def block_device(path):
-    return run("findmnt", "--noheadings", "--output", "SOURCE", path).stdout.strip()
+    return run("findmnt", "--noheadings", "--output", "SOURCE", "--target", path).stdout.strip()
 
 
-def test_a_dead_disk_is_still_named_after_a_restart(store, disks, disk, open_browser):
+@pytest.mark.parametrize("file_system", ["ext4"])
+def test_a_dead_disk_is_still_named_after_a_restart(store, disks, disk, open_browser, tmp_path):
     """Without its disk, the device's directory is on the system's disk, which the operator must not pull."""
     dead = block_device(disks[1])
     store.down()
-    run("mount", "--types", "tmpfs", "empty", disks[1])
+    (tmp_path / "empty").mkdir()
+    run("mount", "--bind", tmp_path / "empty", disks[1])
     try:
         store.up()
         described = f"unknown model, serial number unknown, last seen as {dead}"

@@ -210,7 +210,8 @@ def test_a_joined_host_is_a_machine(two_hosts, open_browser):
     ui = open_browser(cloud).log_in(cloud.admin)
     ui.goto("/hypervisors")
     ui.at("Machines")
-    expect(ui.main.locator("tbody td[data-label=Roles]")).to_have_text(["Hypervisor", "Hypervisor, Storage"])
+    expect(ui.row("hv1").locator(".roles li")).to_have_text(["Hypervisor"])
+    expect(ui.row("local").locator(".roles li")).to_have_text(["Hypervisor", "Storage"])
     hosts = cloud.admin.get("compute", "/os-hypervisors")["hypervisors"]
     for host in hosts:
         ui.goto(f"/hypervisors/{host['id']}")

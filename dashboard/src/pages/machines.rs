@@ -7,6 +7,7 @@ mod page;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use askama::Template;
 use axum::response::Redirect;
 use http::StatusCode;
 use serde::Deserialize;
@@ -22,7 +23,7 @@ use crate::context::Context;
 use crate::error::{Error, Result, optional};
 use crate::i18n::{Text, t};
 use crate::status::{self, Assessment, Usage};
-use crate::ui::{Badge, Link, Tone, scoped};
+use crate::ui::{Badge, Cell, Html, Link, Tone, scoped};
 
 /// The nodes must be shown while the compute service is unwell.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,6 +44,13 @@ pub struct Fleet {
     /// Why the hosts are missing.
     pub hosts_error: Option<Error>,
 }
+
+#[derive(Template)]
+#[template(
+    ext = "html",
+    source = r#"<ul class="roles">{% for role in self.0 %}<li>{{ role }}</li>{% endfor %}</ul>"#
+)]
+struct Roles<'a>(&'a [Text]);
 
 /// What a host says about itself and its servers.
 #[derive(Deserialize)]
@@ -109,7 +117,12 @@ impl Fleet {
         // A node whose host was renamed also has the old host, which is down.
         hosts.sort_by_key(|(host, _)| !host.is_up());
         for (host, node) in hosts {
-            let name = node.as_deref().unwrap_or(host.name());
+            let name = match (node.as_deref(), assessment.machines.as_slice()) {
+                // The compute service does not record the name of a standalone node.
+                (Some(""), [only]) => only.name.as_str(),
+                (Some("") | None, _) => host.name(),
+                (Some(node), _) => node,
+            };
             let position = machines.iter().position(|it| it.name == name && it.host.is_none());
             let machine = match position {
                 Some(position) => &mut machines[position],
@@ -174,8 +187,8 @@ impl Machine {
         }
     }
 
-    fn role_names(&self) -> String {
-        Vec::from_iter(self.roles.iter().map(|role| role.translated())).join(", ")
+    fn roles_cell(&self) -> Cell {
+        if self.roles.is_empty() { Cell::Empty } else { Cell::Markup(Html::of(&Roles(&self.roles))) }
     }
 
     /// `None` if the machine is down, or does not report its usage.
@@ -206,8 +219,9 @@ mod tests {
             vec![host("old", "down", Some("n1")), host("local", "up", Some("n1")), host("hv1", "up", None)];
 
         let fleet = Fleet::new(Assessment { machines, ..Assessment::default() }, hosts);
+        let roles = |it: &Machine| Vec::from_iter(it.roles.iter().map(|role| role.translated())).join(", ");
         let shown =
-            fleet.machines.iter().map(|it| format!("{} {}: {}", it.name, it.status().label, it.role_names()));
+            fleet.machines.iter().map(|it| format!("{} {}: {}", it.name, it.status().label, roles(it)));
         assert_eq!(
             Vec::from_iter(shown),
             ["n1 Up: Hypervisor, Storage", "store Up: ", "hv1 Up: Hypervisor", "old Down: Hypervisor"]

@@ -40,6 +40,7 @@ pub async fn show(State(compute): State<Compute>, call: Call, Path(id): Path<Ser
 
 /// The latest sample of each listed server. One that has none, or that does not exist for the caller, is left out.
 pub async fn current(State(compute): State<Compute>, call: Call) -> Result<Response> {
+    call.permit()?;
     call.check_own_query(&["servers"])?;
     let ids = Vec::from_iter(call.query.get("servers").unwrap_or_default().split_terminator(','));
     if !(1..=MAX_SERVERS).contains(&ids.len()) {

@@ -23,7 +23,7 @@ pub static OPERATIONS: Kind = Kind {
         action!(add_disk, t("Add a disk")),
         action!(replace_disk, t("Replace")),
         action!(remove_disk, t("Remove")),
-        action!(drain_node, t("Drain")),
+        action!(drain_node, t("Drain data")),
         action!(set_settings, t("Change settings")),
         action!(edit_setting, t("Edit")),
         action!(unset_setting, t("Unset")),

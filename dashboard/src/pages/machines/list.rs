@@ -33,7 +33,7 @@ async fn row(cx: &Context, machine: &Machine, has_hosts: bool) -> Row {
     let sample = usage.samples.last();
 
     let mut cells =
-        vec![Cell::Link(link(&machine.name)), Cell::Badge(machine.status()), machine.role_names().into()];
+        vec![Cell::Link(link(&machine.name)), Cell::Badge(machine.status()), machine.roles_cell()];
     cells.extend(has_hosts.then(|| machine.host.as_ref().map(|host| count(host.running_vms)).into()));
     cells.extend([cpu_cell(sample), memory_cell(sample, usage.memory_total)]);
     cells.extend(traffic_cells(sample));

@@ -47,19 +47,29 @@ pub async fn page(cx: Context) -> Result<Page> {
         OptionFuture::from(host.map(|host| servers(&cx, machine, host)))
     );
 
+    // The summary agrees with the charts, unless those have the averages of ten minutes.
+    let latest = match &history {
+        Some(Ok(usage)) if cx.param("period") != "day" => Some(usage),
+        _ => current.as_ref(),
+    };
+
     let mut page = Page::new(&machine.name);
     page.crumbs = vec![Link::new(t("Machines"), "/machines")];
     page.status = Some(machine.status());
     page.shortcuts = actions(machine);
     page.blocks = match machine.is_down() {
-        true => outage::blocks(machine, &fleet.assessment),
-        false => vec![Html::of(&summary(machine, current.as_ref()))],
+        true => outage::losses(machine),
+        false => vec![Html::of(&summary(machine, latest))],
     };
     page.blocks.extend(drain.transpose()?.flatten());
     page.blocks.extend(servers);
     page.blocks.extend(hosts_error.map(|error| Html::of(&Facts::failed(t("Servers"), &error))));
+    page.blocks.extend(machine.is_down().then(|| outage::remaining_cloud(&fleet.assessment)));
     page.blocks.extend(history.map(|usage| usage::charts(&cx, usage)));
-    page.blocks.extend(health::disks_of(&machine.name, &fleet.assessment));
+    if let Some(disks) = health::disks_of(&machine.name, &fleet.assessment) {
+        let position = if machine.has_failed_disk { 1 } else { page.blocks.len() };
+        page.blocks.insert(position, disks);
+    }
     Ok(page)
 }
 
@@ -106,9 +116,9 @@ fn summary(machine: &Machine, usage: Option<&Usage>) -> Facts {
 
     let node = machine.node.as_ref();
     let address = node.map_or_else(|| machine.host.as_ref()?.host_ip.clone(), |node| node.address.clone());
-    facts.push((t("Roles"), machine.role_names().into()));
     facts.push((t("IP address"), Cell::lines(address)));
     facts.push((t("Version"), node.and_then(|node| node.version.clone()).into()));
+    facts.push((t("Roles"), machine.roles_cell()));
     facts.retain(|(_, cell)| !matches!(cell, Cell::Empty));
     Facts::new(t("Summary"), facts).section([])
 }
