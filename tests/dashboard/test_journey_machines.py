@@ -99,7 +99,7 @@ def test_a_machine_died_so_what_is_down(three_machines, open_browser):
 
 
 def cpu(row):
-    return int(row.get_by_role("progressbar", name="CPU").get_attribute("value"))
+    return int(row.get_by_role("progressbar", name="CPU", exact=True).get_attribute("value"))
 
 
 def test_which_server_is_busy(start_cloud, open_browser):
