@@ -417,6 +417,11 @@ bench-failover: build ## Measure the outage after one of three machines loses po
 	@$(ENV) image=$$(scripts/guest-image) && scripts/isolated "$$(scripts/clients)/bin/python" \
 		bench/cluster/guest_failover.py "$$CARGO_TARGET_DIR/release/kodiak" "$$image" $(ARGS)
 
+bench-reboots: build ## Measure the pauses of a guest and of API clients while three machines reboot in turn (needs root)
+	@scripts/packages $(FAILOVER_PACKAGES) $(CLOUD_PACKAGES)
+	@$(ENV) image=$$(scripts/guest-image) && scripts/isolated "$$(scripts/clients)/bin/python" \
+		bench/cluster/guest_reboots.py "$$CARGO_TARGET_DIR/release/kodiak" "$$image"
+
 bench-cluster: build ## Three nodes on this machine beside one
 	@scripts/packages iproute2
 	@$(ENV) bench/cluster/run "$$CARGO_TARGET_DIR/release" $(ARGS)

@@ -63,6 +63,7 @@ pub use remote::{
     Client as HostClient, GatewaySettings, HostStatus, HostSummary, HostToken, Hosts, join as join_host,
 };
 pub use settings::{ConsoleSettings, HostSettings, ProcessRole, Settings};
+pub use store::servers::Placed;
 pub use tunnel::{ByteStream, Duplex, NetworkFeed};
 
 /// The service's schema, for a copy of the database.

@@ -83,6 +83,11 @@ impl Host {
         self.failover_state(|state| state.lease_ends.is_some_and(|end| Instant::now() < end)).unwrap_or(true)
     }
 
+    /// Whether this node has the lease, and its OVN has been rebuilt and drives the routers.
+    pub fn drives_routers(&self) -> bool {
+        self.holds_ovn_lease() && self.stage() == Stage::Active
+    }
+
     pub(crate) fn stage(&self) -> Stage {
         self.failover_state(|state| state.applied).unwrap_or(Stage::Active)
     }

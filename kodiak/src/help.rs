@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 9] = [
     ("Virtual machines", &["launch", "ssh", "server", "volume", "host", "lan", "connect"]),
     ("Disks and clusters", &["device", "node", "cluster", "address", "ring"]),
     ("Disaster recovery", &["recovery", "replication", "checkpoint"]),
-    ("Maintenance", &["identity", "database", "queue", "clock"]),
+    ("Maintenance", &["maintenance", "identity", "database", "queue", "clock"]),
 ];
 
 /// The last group has every command that [`GROUPS`] does not name, so none can be left out.

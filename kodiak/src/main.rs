@@ -135,9 +135,12 @@ enum Command {
     /// Create, join, manage and inspect a cluster.
     #[command(subcommand)]
     Cluster(commands::cluster::ClusterCommand),
-    /// Drain, remove and replace cluster nodes, and check whether one may stop.
+    /// Restart, drain, remove and replace nodes, and check whether one may stop.
     #[command(subcommand)]
     Node(commands::node::NodeCommand),
+    /// Take a machine out of service without an outage, and put it back.
+    #[command(subcommand)]
+    Maintenance(commands::maintenance::MaintenanceCommand),
     /// Hold the address that the nodes of a cluster share.
     #[command(subcommand)]
     Address(commands::address::AddressCommand),
@@ -242,6 +245,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Ring(ring) => commands::ring::run(ring),
         Command::Cluster(cluster) => commands::cluster::run(cluster),
         Command::Node(node) => commands::node::run(node),
+        Command::Maintenance(maintenance) => commands::maintenance::run(maintenance),
         Command::Address(address) => commands::address::run(address),
         Command::Device(device) => commands::device::run(device),
         Command::Host(host) => commands::host::run(host),

@@ -20,6 +20,11 @@ pub struct Confirmation {
 }
 
 impl Confirmation {
+    /// For a command that has a `--yes` of its own.
+    pub fn given(yes: bool) -> Confirmation {
+        Confirmation { yes }
+    }
+
     /// Shows what will be lost, and fails unless the user agrees.
     pub fn ask(&self, warning: &str) -> anyhow::Result<()> {
         if self.yes {

@@ -59,7 +59,12 @@ async fn run_primary(service: &Networks) {
         // A process that cannot reach the back end must not take the lease, so the connection comes first.
         lease.wait_until_free().await?;
         let mut driver = drivers::connect(service).await?;
-        lease.hold(serve(service, &mut *driver)).await
+        let failed = lease.hold(serve(service, &mut *driver)).await;
+        if !service.host.holds_ovn_lease() {
+            // The new active node cannot rebuild its OVN before it runs the driver.
+            lease.release().await?;
+        }
+        failed
     })
     .await;
 }

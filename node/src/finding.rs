@@ -97,6 +97,7 @@ codes! {
     DATABASE_UNPROTECTED = "database-unprotected", Unprotected;
     NO_FAILOVER = "no-failover", Unprotected;
     NO_SPARE_HOST = "no-spare-host", Unprotected;
+    MAINTENANCE = "maintenance", Notice;
     RESTART_NEEDED = "restart-needed", Notice;
     OVERLOADED = "overloaded", Notice;
     SHARED_DISK = "shared-disk", Notice;

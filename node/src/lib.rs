@@ -22,7 +22,7 @@
 //! 5. **Planes.** The wiring of the object store, and above it that of the database and the services. Modules:
 //!    `object_plane`, `observe`, `recovery`, `control_plane`.
 //! 6. **Operations.** Work that needs both planes. Modules: `first_start`, `bootstrap`, `checkpoint`, `reload`,
-//!    `shared_settings`, `health`, `review`, `command`.
+//!    `shared_settings`, `health`, `review`, `maintenance`, `command`.
 //! 7. **Server.** The state of the running node, the listeners that respond from it, and the order of start and stop.
 //!    Modules: `running_node`, `rejoin`, `metrics`, `local_server`, `admin`, `proxy`, `listeners`, `supervisor`,
 //!    `serve`.
@@ -64,6 +64,7 @@ mod lifecycle;
 mod listeners;
 pub mod local;
 mod local_server;
+pub mod maintenance;
 mod memory;
 mod metrics;
 pub mod mirror;

@@ -1,10 +1,13 @@
 //! Process-wide setup of the server: logging, resource limits and exit.
 
 use std::io::IsTerminal;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use anyhow::{Context, Result, ensure};
 use kodiak_service::log::{ACCESS, Log};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -14,6 +17,9 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::config::settings::LogSettings;
 
 static SKIPS_EXIT_HANDLERS: AtomicBool = AtomicBool::new(false);
+static RESTARTS: AtomicBool = AtomicBool::new(false);
+/// Read at the start, because the kernel renames a program file that an upgrade has replaced.
+static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| std::env::current_exe().unwrap_or_default());
 
 /// Whether this process plays a build of the next version, which calls itself later and speaks one more version to other
 /// nodes. For the tests of rolling upgrades only.
@@ -31,12 +37,50 @@ pub fn skip_exit_handlers() {
 
 /// The result of `main`. After [`skip_exit_handlers`], it ends the process instead.
 #[expect(unsafe_code, reason = "the standard library has no `_exit`")]
-pub fn finish(code: u8) -> ExitCode {
+pub fn finish(mut code: u8) -> ExitCode {
+    if code == 0 && RESTARTS.load(Ordering::Relaxed) {
+        // The process ID stays, so systemd and container runtimes see no exit.
+        let error = Command::new(&*PROGRAM).args(std::env::args_os().skip(1)).exec();
+        tracing::error!(%error, program = %PROGRAM.display(), "cannot restart");
+        code = 1;
+    }
     if SKIPS_EXIT_HANDLERS.load(Ordering::Relaxed) {
         // SAFETY: `_exit` has no preconditions.
         unsafe { libc::_exit(code.into()) }
     }
     code.into()
+}
+
+/// Remembers the program file, and reaps the children that the process had before a restart.
+pub(crate) fn prepare_for_restarts() {
+    use rustix::process::{Pid, WaitOptions, waitpid};
+    LazyLock::force(&PROGRAM);
+
+    let children = std::fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
+    for child in children.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)) {
+        let _ = std::thread::Builder::new()
+            .name("reaper".into())
+            .spawn(move || waitpid(Some(child), WaitOptions::empty()));
+    }
+}
+
+/// Has the program file, as it is now, check the configuration.
+pub(crate) fn check_next_start(config: &Path) -> Result<()> {
+    let output = Command::new(&*PROGRAM).args(["config", "check"]).arg(config).stdin(Stdio::null()).output();
+    let output = output.with_context(|| format!("cannot run {}", PROGRAM.display()))?;
+    let complaint = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success(),
+        "`kodiak config check` has failed ({}). {}",
+        output.status,
+        complaint.trim()
+    );
+    Ok(())
+}
+
+/// Makes [`finish`] start the program again, with the same arguments.
+pub(crate) fn restart_after_stop() {
+    RESTARTS.store(true, Ordering::Relaxed);
 }
 
 /// Logs to standard error what `KODIAK_LOG` says, as `info,kodiak_volume=debug`. Each request is a line of `kodiak::access`.

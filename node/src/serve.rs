@@ -9,7 +9,7 @@
 //! A member registers with the cluster in step 2, but on its first start only after step 3. Registering gives a new
 //! member a vote and a share of the data, so nothing that can fail may follow it.
 //!
-//! After a signal the node reports unready and gives the shared address up. It serves on for the shutdown delay, and
+//! After a signal the node gives the shared address up and reports unready. It serves on for the shutdown delay, and
 //! then drains its listeners.
 
 use std::collections::BTreeMap;
@@ -49,6 +49,7 @@ use crate::health::Monitor;
 use crate::health::may_stop::StopCheck;
 use crate::lifecycle::Lifecycle;
 use crate::listeners::ClientListeners;
+use crate::maintenance::{self, Maintenance};
 use crate::metrics;
 use crate::mirror::Mirror;
 use crate::object_plane::devices::{Current, Devices, Inventory};
@@ -66,6 +67,9 @@ use crate::shared_settings::{self, SharedSettings};
 use crate::supervisor::Supervisor;
 use crate::supervisor::services::Environment;
 use crate::{database, https, local_server, memory, observe, process, recorder};
+
+/// How long a stopping node keeps the shared address for the transfers that are in progress there.
+const ADDRESS_DRAIN: Duration = Duration::from_secs(15);
 
 /// Not a generic parameter, which would compile the whole server again in the calling crate.
 type Publish<'a> = &'a mut dyn FnMut(&Endpoints) -> Result<()>;
@@ -85,6 +89,7 @@ pub fn serve(
         process::set_log_filter(&log, &settings.log);
     }
     process::raise_file_limit();
+    process::prepare_for_restarts();
     memory::fit(settings.storage.devices.len());
     memory::scale_default(
         &mut settings.proxy.server.max_connections,
@@ -118,6 +123,7 @@ impl Process<'_> {
         let Process { log, transport, .. } = self;
         let ObjectPlane { store, member, mirror, gate, .. } = plane;
         running.serve_queries();
+        running.connect_maintenance();
         let auditing =
             Auditing::start(settings, &store, running.is_serving.clone(), running.membership.as_deref())?;
         let environment = Environment {
@@ -177,8 +183,14 @@ impl Process<'_> {
         };
         let reloader = Arc::new(Reloader::new(settings, log.clone(), targets)?);
         let shared_settings = SharedSettings::new(reloader.clone(), mirror.clone(), cluster.clone());
-        let address = SharedAddress::new(settings, cluster.clone());
-        let database = database::Watcher::start(settings, membership.as_ref().map(|it| it.watch()));
+        let parts = maintenance::Parts {
+            settings: settings.clone(),
+            cluster: cluster.clone(),
+            lifecycle: Arc::new(Lifecycle::new(store.clone())),
+            address: Arc::new(SharedAddress::new(settings, cluster.clone())),
+            database: database::Watcher::start(settings, membership.as_ref().map(|it| it.watch()))
+                .map(Arc::new),
+        };
         let alerts = Alerter::new(settings, cluster.clone());
         let commands = Runner::new(settings, store, &shared_settings, cluster)?;
         Ok(Arc::new(RunningNode {
@@ -196,14 +208,15 @@ impl Process<'_> {
             roles: settings.roles.clone(),
             control_plane,
             is_serving: Arc::default(),
-            lifecycle: Arc::new(Lifecycle::new(store.clone())),
-            address,
+            lifecycle: parts.lifecycle.clone(),
+            address: parts.address.clone(),
             lost_nodes: Arc::default(),
             stop_check: StopCheck::new(settings, folder),
             health: Monitor::new(settings, folder, transport.tls.clone()),
             alerts,
             commands,
-            database,
+            database: parts.database.clone(),
+            maintenance: Maintenance::new(parts),
             host: Default::default(),
             checkpoints,
             chunks: Default::default(),
@@ -333,7 +346,9 @@ impl Server<'_> {
             self.stop.send_replace(true);
             served
         };
-        let (served, ()) = tokio::join!(object_plane, self.supervisor.run(listeners, stopped));
+        let control_plane =
+            self.running.maintenance.run_services(stopped, |stop| self.supervisor.run(listeners, stop));
+        let (served, ()) = tokio::join!(object_plane, control_plane);
         self.auditing.stop().await;
         let refusal = served.as_ref().err().and_then(|error| error.downcast_ref());
         if let (Some(Refusal::WasRemoved { .. }), Some(database)) = (refusal, &self.running.database) {
@@ -420,6 +435,7 @@ impl Server<'_> {
                 never = Box::pin(devices.supervise()) => Ok(never),
                 never = Box::pin(running.losses.run()) => Ok(never),
                 never = Box::pin(running.send_alerts()) => Ok(never),
+                never = Box::pin(running.maintenance.run()) => Ok(never),
             }
         };
         let keep_up = async {
@@ -444,8 +460,18 @@ impl Server<'_> {
 
     /// Waits for a signal, and then for load balancers to notice that the node is unready. A second signal ends that.
     async fn until_time_to_stop(&self, mut signals: StopSignals) {
-        signals.next().await;
-        self.running.lifecycle.begin_shutdown();
+        let RunningNode { maintenance, address, lifecycle, .. } = &*self.running;
+        tokio::select! {
+            () = signals.next() => {}
+            () = maintenance.stop_requested() => {}
+        }
+        if maintenance.is_shutting_down() {
+            return;
+        }
+        tokio::select! {
+            () = address.leave(lifecycle, ADDRESS_DRAIN) => lifecycle.begin_shutdown(),
+            () = signals.next() => return,
+        }
 
         let delay = self.running.lifecycle.shutdown_delay(&self.settings.cluster);
         if !delay.is_zero() && self.running.is_serving.load(Ordering::Relaxed) {

@@ -122,6 +122,13 @@ class Machine:
         """Cuts the power: no peer is told, and unsynced writes are lost."""
         cut_power([self])
 
+    def save_logs(self) -> None:
+        """Copies the logs of processes that `kodiak setup` has started, which are on the machine's disk."""
+        for log in self.path(DATA).glob("*.log"):
+            (self.logs / f"setup-{log.name}").write_bytes(log.read_bytes())
+        for log in self.path(DATA).glob("database/log/*.log"):
+            (self.logs / log.name).write_bytes(log.read_bytes())
+
     def _write_etc(self) -> None:
         (self._etc / "boot_id").write_text(f"{uuid.uuid4()}\n")
         entries = {"passwd": f"{USER}:x:{UID}:{UID}::{DATA}:/bin/sh\n", "group": f"{USER}:x:{UID}:\n"}

@@ -93,7 +93,7 @@ def test_a_node_is_restarted_fails_and_returns(readers):
     first, second, _ = readers
     assert first.run("curl --silent --fail http://10.0.0.1:8082/readyz/node").strip() == "ok"
 
-    may_stop, down, up, ready = steps(second.page, "Restart a cluster")
+    may_stop, down, up, ready = steps(second.page, "Restart nodes by hand")
     for step in may_stop, down, up:
         second.take(step)
     assert second.run(ready.command).endswith("ready\n")

@@ -52,6 +52,7 @@ def test_the_installed_files_work(machine):
     assert ".symtab" not in machine.run("readelf", "--sections", "/usr/bin/kodiak")
     assert "libc6 (>= " in machine.run("dpkg-query", "--show", "--showformat=${Depends}", "kodiak")
     units = ["kodiak.service", "kodiak-guests.service", "kodiak-address.service", "kodiak-lan@br0.service"]
+    units.append("kodiak-maintenance.service")
     warnings = machine.run("systemd-analyze", "verify", *units).splitlines()
     # Before version 254, systemd warns about this key and ignores it.
     assert [line for line in warnings if "Unknown key 'DelegateSubgroup'" not in line] == []

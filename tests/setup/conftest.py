@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from failover.machine import DATA, Lan
+from failover.machine import Lan
 
 
 @pytest.fixture
@@ -12,7 +12,7 @@ def lan(tmp_path: Path) -> Iterator[Lan]:
     with Lan(tmp_path) as lan:
         yield lan
         for machine in lan.machines:
-            for log in machine.path(DATA).glob("*.log") if machine.is_on else ():
-                (machine.logs / log.name).write_bytes(log.read_bytes())
+            if machine.is_on:
+                machine.save_logs()
     for image in tmp_path.glob("*.img"):
         image.unlink()

@@ -1,13 +1,17 @@
 """A real, highly available guest in a cloud that `kodiak setup` has created."""
 
+import contextlib
 import json
 import os
 import re
 import socket
+import threading
+import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from failover.machine import Lan, Machine
+from failover.machine import DATA, Lan, Machine
 from framework import kodiak, run, wait_until
 from site_machines import ADDRESS, RANGE, Client, lines, new_machine, setup, wait_until_protected
 
@@ -103,3 +107,66 @@ class GuestCloud:
     def ssh(self, command: str) -> str:
         options = ["-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", "-oBatchMode=yes", "-F/dev/null"]
         return run("ssh", *options, "-i", self._key, f"root@{self.address}", command).stdout
+
+
+class Writer:
+    """Appends numbered records in the guest, and flushes each one.
+
+    A guest's clock stops while it is paused. So it also prints each record on its console, which this computer watches.
+    """
+
+    LOOP = """n=0; while [ ! -e /tmp/stop ]; do
+        echo $n >>/records && sync /records && echo "record $n." >/dev/ttyS0; n=$((n + 1)); usleep 200000
+    done; echo $((n - 1)) >/tmp/last"""
+
+    def __init__(self, cloud: GuestCloud) -> None:
+        self.last = -1
+        #: The longest time without a new record, and without a response on the floating IP, in seconds.
+        self.pauses = {"disk": 0.0, "network": 0.0}
+        self._cloud = cloud
+        self._server = cloud.servers()["web"]["id"]
+        self._stop = threading.Event()
+        probes = {"disk": self._has_new_record, "network": self._is_reachable}
+        self._threads = [threading.Thread(target=self._watch, args=it) for it in probes.items()]
+
+    def _has_new_record(self) -> bool:
+        before = self.last
+        for machine in self._cloud.machines:
+            with contextlib.suppress(OSError):
+                console = machine.path(DATA / "servers" / self._server / "console.log").read_bytes()
+                self.last = max([self.last, *map(int, re.findall(rb"record (\d+)\.", console[-200:]))])
+        return self.last > before
+
+    def _is_reachable(self) -> bool:
+        with socket.socket() as probe:
+            probe.settimeout(0.5)
+            return probe.connect_ex((self._cloud.address, 22)) == 0 and not self._stop.wait(0.4)
+
+    def _watch(self, name: str, works: Callable[[], bool]) -> None:
+        previous = time.monotonic()
+        while not self._stop.wait(0.05):
+            if works():
+                pause = time.monotonic() - previous
+                previous += pause
+                self.pauses[name] = max(self.pauses[name], pause)
+                if pause > 1.5:
+                    print(f"{time.strftime('%H:%M:%S')} the guest's {name} has paused for {pause:.1f} s")
+
+    def records(self) -> list[int]:
+        """As the volume has them."""
+        return [int(line) for line in self._cloud.ssh("echo 3 >/proc/sys/vm/drop_caches; cat /records").split()]
+
+    def __enter__(self) -> "Writer":
+        self._cloud.ssh(f"setsid sh -c '{self.LOOP}' </dev/null >/dev/null 2>&1 &")
+        wait_until("the first record", self._has_new_record)
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        self._stop.set()
+        for thread in self._threads:
+            thread.join()
+        if not failure:
+            stop = "touch /tmp/stop; cat /tmp/last"
+            self.last = int(wait_until("the last record", lambda: self._cloud.ssh(stop), retry_on=AssertionError))

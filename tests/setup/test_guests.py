@@ -6,7 +6,8 @@ from pathlib import Path
 import requests
 from failover.machine import Lan, cut_power
 from framework import wait_until
-from guests import BOOT_TIMEOUT, GuestCloud
+from guests import BOOT_TIMEOUT, GuestCloud, Writer
+from reboots import Traffic, reboot_in_turn
 from site_machines import boot_cloud_member, wait_until_protected
 
 
@@ -27,7 +28,6 @@ def test_a_guest_of_the_first_machine_returns_on_another_with_its_data(lan: Lan,
 def test_every_server_runs_again_after_all_machines_lose_power(lan: Lan, tmp_path: Path) -> None:
     cloud = GuestCloud(lan, tmp_path)
     cloud.add_empty_server("plain")
-    # Its volume stays behind, so that it needs two machines.
     cloud.live_migrate("web")
 
     for seconds_late in 0, 60:
@@ -67,3 +67,17 @@ def states(cloud: GuestCloud) -> dict[str, tuple[str, str | None, object, int]]:
         name: (it["status"], it["OS-EXT-STS:task_state"], it.get("fault"), len(cloud.machines_running(it)))
         for name, it in cloud.servers().items()
     }
+
+
+def test_a_guest_keeps_writing_while_all_machines_reboot_in_turn(lan: Lan, tmp_path: Path) -> None:
+    cloud = GuestCloud(lan, tmp_path)
+    boot = wait_until("a login", lambda: cloud.ssh("cat /proc/sys/kernel/random/boot_id"), retry_on=AssertionError)
+
+    with Traffic(cloud.client) as traffic, Writer(cloud) as writer:
+        reboot_in_turn(cloud.machines)
+
+    assert traffic.failures == []
+    assert cloud.ssh("cat /proc/sys/kernel/random/boot_id") == boot
+    assert set(cloud.history("web")) == {("create", None), ("live-migration", None)}
+    assert cloud.machines_running(cloud.servers()["web"]) == cloud.machines[:1]
+    assert writer.records() == list(range(writer.last + 1))

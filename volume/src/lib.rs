@@ -37,7 +37,7 @@ pub use api::actions;
 pub use clients::Glance;
 pub use deployment::{Deployment, Role};
 pub use drivers::{exports_in_use, release_usual_group, stop_idle_exports, take_usual_group};
-pub use manager::{Dependencies, Risks, Volumes, risks};
+pub use manager::{Dependencies, PinnedVolume, Risks, ServerHost, Volumes, risks};
 pub use model::{StoreRank, Survives};
 pub use settings::{BackendSettings, IscsiSettings, Settings};
 pub use tasks::settle_disks;

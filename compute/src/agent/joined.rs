@@ -10,7 +10,7 @@ use kodiak_service::queue::agents::{self, Reporter, Uplink};
 use kodiak_service::{Error, Result, heartbeat};
 use tokio::sync::watch;
 
-use super::order::{Exchange, Machine, once_libvirt_is_up};
+use super::order::{Exchange, Machine, Shutdown, once_libvirt_is_up};
 use crate::hypervisor::{Driver, Hypervisor, HypervisorDependencies};
 use crate::model::host::Report;
 use crate::remote::Client;
@@ -19,6 +19,8 @@ use crate::tunnel::{self, Dial, RemoteImages, RemoteSnapshots, VolumeSockets};
 
 /// Heartbeats that may fail in a row before the host looks for another conductor.
 const MAX_FAILURES: u32 = 2;
+/// Time for a last reply to reach the control plane.
+const REPLY_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Runs the guests of a joined host. Clones share it.
 #[derive(Clone)]
@@ -82,6 +84,23 @@ impl HostAgent {
     /// Shuts every guest down, while [`HostAgent::run`] continues. Active servers start again with the next agent.
     pub async fn shut_down_guests(&self) -> Result<()> {
         self.0.machine.shut_down_guests().await
+    }
+
+    /// Waits until the whole cloud shuts down, and shuts the guests down. The caller should then end the agent.
+    pub async fn follow_cloud_shutdown(&self) {
+        let stage = &self.0.machine.shutdown;
+        let mut changes = stage.subscribe();
+        // The sender is in `self`, so the channel cannot close.
+        let _ = changes.wait_for(|stage| *stage == Shutdown::Requested).await;
+        match self.shut_down_guests().await {
+            Ok(()) => _ = stage.send_replace(Shutdown::Done),
+            // The control plane then reports this host.
+            Err(error) => tracing::warn!(?error, "failed to shut the guests down"),
+        }
+
+        let reported = changes.wait_for(|stage| *stage == Shutdown::Reported);
+        let _ = tokio::time::timeout(heartbeat::INTERVAL, reported).await;
+        tokio::time::sleep(REPLY_DELAY).await;
     }
 
     #[cfg(test)]

@@ -111,11 +111,29 @@ pub struct Machine {
     pub dial: Arc<dyn Dial>,
     reported: parking_lot::Mutex<Reported>,
     is_shutting_down: AtomicBool,
+    pub shutdown: watch::Sender<Shutdown>,
+}
+
+/// How far a joined host is with a shutdown that the control plane has requested.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Shutdown {
+    #[default]
+    NotRequested,
+    Requested,
+    Done,
+    /// The control plane has been told.
+    Reported,
 }
 
 impl Machine {
     pub fn new(hypervisor: Hypervisor, dial: Arc<dyn Dial>) -> Machine {
-        Machine { hypervisor, dial, reported: Default::default(), is_shutting_down: AtomicBool::new(false) }
+        Machine {
+            hypervisor,
+            dial,
+            reported: Default::default(),
+            is_shutting_down: AtomicBool::new(false),
+            shutdown: watch::Sender::default(),
+        }
     }
 
     pub async fn carry_out(&self, order: Order) -> Result<Reply> {
@@ -129,6 +147,13 @@ impl Machine {
                 Ok(Reply::Survey(Survey { stale, ..survey }))
             }
             Order::DeleteStale(copy) => self.hypervisor.delete_stale(&copy).await.map(|()| Reply::Deleted),
+            Order::Request(tunnel::Request::ShutDown) => {
+                self.shutdown.send_modify(|stage| {
+                    *stage = if *stage < Shutdown::Done { Shutdown::Requested } else { Shutdown::Reported };
+                });
+                let is_done = *self.shutdown.borrow() >= Shutdown::Done;
+                Ok(Reply::Response(tunnel::Response::ShutDown { is_done }))
+            }
             Order::Request(request) => {
                 tunnel::respond(&self.hypervisor, &*self.dial, request).await.map(Reply::Response)
             }

@@ -21,6 +21,8 @@ const DETACH_RETRY: Duration = Duration::from_secs(6);
 /// How long QEMU has to reconnect to a volume that has grown.
 const GROW_TIMEOUT: Duration = Duration::from_secs(60);
 const GROW_RETRY: Duration = Duration::from_millis(250);
+/// How long a migration waits for a guest that an I/O error has paused.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The devices in a domain's XML.
 #[derive(Debug, Default, Deserialize)]
@@ -52,6 +54,8 @@ impl Devices {
 pub struct Disk {
     pub target: Target,
     source: Option<Source>,
+    #[serde(rename = "backingStore")]
+    backing: Option<Source>,
     alias: Option<Alias>,
 }
 
@@ -183,6 +187,25 @@ impl Operation<'_> {
                 self.libvirt.read_first_sector(id, index).await?;
             }
             self.unless_abandoned(tokio::time::sleep(GROW_RETRY).map(Ok)).await?;
+        }
+        Ok(())
+    }
+
+    /// Has QEMU reconnect to every export that has restarted or moved since the guest last used it.
+    ///
+    /// QEMU reconnects only for a request, and fails that request. That would end a live migration.
+    pub async fn reconnect_disks(&self) -> Result<()> {
+        let id = &self.guest.id;
+        let disks = parse(&self.libvirt.xml(id).await?)?.disks;
+        let sources = disks.into_iter().flat_map(|disk| [disk.source, disk.backing]);
+        let indexes: Vec<u32> = sources.filter_map(|source| source?.index).collect();
+        for index in indexes {
+            self.libvirt.read_first_sector(id, index).await?;
+        }
+
+        let started = Instant::now();
+        while self.state().await? == DomainState::Stalled && started.elapsed() < STALL_TIMEOUT {
+            self.unless_abandoned(tokio::time::sleep(POLL).map(Ok)).await?;
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Moves every server off a host.
+//! Moves every server off a host, or its guests away and back for maintenance.
 //!
 //! A drain has no state of its own. Each move is an ordinary action that finishes without the drain, so a second run
 //! continues where an interrupted one stopped.
@@ -9,21 +9,41 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kodiak_service::db::{Database, Record};
+use kodiak_service::peer::found;
 use kodiak_service::queue::Queue;
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
 use serde::Serialize;
 
+use super::Compute;
 use super::moves::{Mover, system_actor};
 use super::workflow::{self, NewAction};
 use crate::model::ActionId;
 use crate::model::action::Action;
-use crate::model::guest::ServerId;
+use crate::model::guest::{PowerState, ServerId};
 use crate::model::server::Server;
 use crate::model::state::{Verb, VmState};
 use crate::store;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The reasons for which a host is disabled.
+pub(super) const DRAINED: &str = "Drained";
+pub(super) const MAINTENANCE: &str = "Maintenance";
+
+/// Which servers move, and where.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Goal {
+    Empty,
+    /// A stopped server loses nothing while its host is off, so it stays.
+    MoveGuests,
+    BringBack,
+}
+
+/// Whether a stop of its host would shut the server's guest down.
+pub(super) fn has_guest(state: VmState, power: PowerState) -> bool {
+    matches!(state, VmState::Active | VmState::Paused | VmState::Rescued | VmState::Building)
+        || matches!(power, PowerState::Running | PowerState::Paused)
+}
 
 /// How a host is drained.
 #[derive(Clone, Debug)]
@@ -76,7 +96,8 @@ pub struct Remaining {
 
 enum Outcome {
     Moved(ServerId),
-    Deleted,
+    /// It was deleted, or need not move.
+    Skipped,
     Stayed(Remaining),
 }
 
@@ -94,35 +115,26 @@ pub async fn drain_host(
         return Err(Error::invalid("The number of servers that move at once must be at least 1."));
     }
     let db = db.with_own_lock("compute");
-    let drain =
-        Drain { queue: queue.writing_to(db.clone()), db, host, options, progress: Mutex::new(progress) };
-    drain.disable().await?;
-    let (mut report, mut seen) = (DrainReport::default(), BTreeSet::new());
-    let mut running = FuturesUnordered::new();
-    loop {
-        let mut waiting = drain.servers().await?;
-        waiting.retain(|id| seen.insert(id.clone()));
-        if waiting.is_empty() {
-            return Ok(report);
-        }
-        while !waiting.is_empty() || !running.is_empty() {
-            let next = waiting.len().min(options.at_once - running.len());
-            for id in waiting.drain(..next) {
-                running.push(drain.remove(id));
-            }
-            match running.next().await.transpose()? {
-                Some(Outcome::Moved(id)) => report.moved.push(id.to_string()),
-                Some(Outcome::Stayed(remaining)) => report.remaining.push(remaining),
-                Some(Outcome::Deleted) | None => {}
-            }
-        }
-    }
+    let queue = queue.writing_to(db.clone());
+    Drain { queue, db, host, goal: Goal::Empty, options, progress: Mutex::new(progress) }.run().await
+}
+
+pub(super) async fn for_maintenance(
+    compute: &Compute,
+    host: &str,
+    goal: Goal,
+    progress: &mut (dyn FnMut(DrainEvent) + Send),
+) -> Result<DrainReport> {
+    let options = &DrainOptions::default();
+    let progress = Mutex::new(progress);
+    Drain { db: compute.db.clone(), queue: compute.queue.clone(), host, goal, options, progress }.run().await
 }
 
 struct Drain<'a, 'p> {
     db: Database,
     queue: Queue,
     host: &'a str,
+    goal: Goal,
     options: &'a DrainOptions,
     progress: Mutex<&'a mut (dyn FnMut(DrainEvent) + Send + 'p)>,
 }
@@ -139,19 +151,73 @@ fn obstacle(server: &Server) -> Option<&'static str> {
 }
 
 impl Drain<'_, '_> {
+    async fn run(self) -> Result<DrainReport> {
+        if self.goal != Goal::BringBack {
+            self.disable().await?;
+        }
+        let (mut report, mut seen) = (DrainReport::default(), BTreeSet::new());
+        let mut running = FuturesUnordered::new();
+        loop {
+            let mut waiting = self.servers().await?;
+            waiting.retain(|id| seen.insert(id.clone()));
+            if waiting.is_empty() {
+                return Ok(report);
+            }
+            while !waiting.is_empty() || !running.is_empty() {
+                let next = waiting.len().min(self.options.at_once - running.len());
+                for id in waiting.drain(..next) {
+                    running.push(self.remove(id));
+                }
+                match running.next().await.transpose()? {
+                    Some(Outcome::Moved(id)) => report.moved.push(id.to_string()),
+                    Some(Outcome::Stayed(remaining)) => report.remaining.push(remaining),
+                    Some(Outcome::Skipped) | None => {}
+                }
+            }
+        }
+    }
+
     async fn disable(&self) -> Result<()> {
         let (mut db, host) = (self.db.write().await?, self.host);
         let state = store::hosts::state(&mut db, host).await?;
         let mut service = state.ok_or_else(|| Error::not_found("host", host))?.service;
         if !service.disabled {
-            (service.disabled, service.disabled_reason) = (true, Some("Drained".into()));
+            let reason = if self.goal == Goal::Empty { DRAINED } else { MAINTENANCE };
+            (service.disabled, service.disabled_reason) = (true, Some(reason.into()));
             service.update(&mut db).await?;
         }
         Ok(db.commit().await?)
     }
 
     async fn servers(&self) -> Result<Vec<ServerId>> {
-        store::servers::using_host(&mut *self.db.read().await?, self.host).await
+        let mut db = self.db.read().await?;
+        match self.goal {
+            Goal::Empty | Goal::MoveGuests => store::servers::using_host(&mut db, self.host).await,
+            Goal::BringBack => store::servers::away_from(&mut db, self.host).await,
+        }
+    }
+
+    /// Whether the server is on the host that it is to leave.
+    fn is_at_source(&self, server: &Server) -> bool {
+        (server.host.as_deref() == Some(self.host)) != (self.goal == Goal::BringBack)
+    }
+
+    fn has_arrived(&self, server: &Server) -> bool {
+        match self.goal {
+            Goal::Empty | Goal::MoveGuests => !server.uses_host(self.host),
+            Goal::BringBack => !self.is_at_source(server),
+        }
+    }
+
+    /// The server no longer waits for this host's maintenance to end.
+    async fn forget_home(&self, id: &ServerId) -> Result<()> {
+        let mut db = self.db.write().await?;
+        let server = found(store::servers::get(&mut db, id).await)?;
+        if let Some(mut server) = server.filter(|it| it.details.home.as_deref() == Some(self.host)) {
+            server.details.home = None;
+            store::servers::save(&mut db, &mut server).await?;
+        }
+        Ok(db.commit().await?)
     }
 
     fn tell(&self, server: &Server, what: String) {
@@ -175,7 +241,27 @@ impl Drain<'_, '_> {
     }
 
     async fn remove(&self, id: ServerId) -> Result<Outcome> {
+        let outcome = self.move_server(id.clone()).await?;
+        if self.goal == Goal::BringBack && !matches!(outcome, Outcome::Stayed(_)) {
+            self.forget_home(&id).await?;
+        }
+        Ok(outcome)
+    }
+
+    async fn move_server(&self, id: ServerId) -> Result<Outcome> {
         let mut server = self.idle(&id, true).await?;
+        let is_unaffected = match self.goal {
+            Goal::Empty => false,
+            // A server whose move awaits confirmation keeps only its old disks here.
+            Goal::MoveGuests => !self.is_at_source(&server) && server.live_move().is_none(),
+            Goal::BringBack => {
+                !self.is_at_source(&server) || server.details.home.as_deref() != Some(self.host)
+            }
+        };
+        if is_unaffected || self.goal != Goal::Empty && !has_guest(server.vm_state, server.power_state) {
+            return Ok(Outcome::Skipped);
+        }
+
         let verbs: &[Verb] = match server.vm_state {
             VmState::Stopped => &[Verb::Relocate],
             VmState::Active if self.options.cold => &[Verb::LiveMigrate, Verb::Relocate],
@@ -183,15 +269,15 @@ impl Drain<'_, '_> {
         };
         let mut failure = None;
         for verb in verbs {
-            if server.host.as_deref() == Some(self.host) && obstacle(&server).is_none() {
+            if self.is_at_source(&server) && obstacle(&server).is_none() {
                 failure = self.migrate(&id, *verb).await?;
                 server = self.idle(&id, false).await?;
             }
         }
         if server.deleted {
-            return Ok(Outcome::Deleted);
+            return Ok(Outcome::Skipped);
         }
-        if !server.uses_host(self.host) {
+        if self.has_arrived(&server) {
             self.tell(&server, format!("now on {}", server.host.as_deref().unwrap_or("no host")));
             return Ok(Outcome::Moved(id));
         }
@@ -216,15 +302,19 @@ impl Drain<'_, '_> {
     async fn begin(&self, id: &ServerId, verb: Verb) -> Result<ActionId> {
         let mut db = self.db.write().await?;
         let mut server = store::servers::get(&mut db, id).await?;
-        if server.host.as_deref() != Some(self.host) {
-            return Err(Error::Conflict(format!("Instance {id} has left {}.", self.host)));
+        if !self.is_at_source(&server) {
+            return Err(Error::Conflict(format!("Instance {id} has moved meanwhile.")));
         }
+        // A server that leaves a second host still returns to the first.
+        let home = server.details.home.clone().unwrap_or_else(|| self.host.to_owned());
+        let requested = (self.goal == Goal::BringBack).then(|| self.host.to_owned());
         let actor = system_actor(&server);
-        let mover = Mover { db: &mut db, server: &mut server, actor: &actor, requested: None };
+        let mover = Mover { db: &mut db, server: &mut server, actor: &actor, requested };
         let (kind, steps) = match verb {
             Verb::LiveMigrate => ("live", mover.live().await?),
             _ => ("cold", mover.cold(verb).await?),
         };
+        server.details.home = (self.goal != Goal::Empty).then_some(home);
         let action =
             workflow::begin(&mut db, &self.queue, &mut server, NewAction { actor: &actor, verb, steps })
                 .await?;

@@ -5,6 +5,7 @@ pub mod backups;
 pub mod create;
 pub mod drain;
 mod guests;
+mod maintenance;
 pub mod moves;
 mod reconcile;
 pub mod recovery;
@@ -101,6 +102,8 @@ pub struct Parts {
     node: Node,
     started_at: Timestamp,
     lost_nodes: kodiak_service::heartbeat::LostNodes,
+    /// Set once the whole cloud is shutting down.
+    is_closing: tokio::sync::watch::Sender<bool>,
 }
 
 impl Deref for Compute {

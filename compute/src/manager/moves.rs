@@ -167,6 +167,7 @@ impl Mover<'_> {
         })?;
         let id = self.record(kind, chosen.host.clone(), flavor).await?;
         self.server.details.epoch += 1;
+        self.server.details.home = None;
         let moving = Move {
             id,
             kind,

@@ -78,6 +78,7 @@ impl Compute {
             node: given.node,
             started_at: Timestamp::now(),
             lost_nodes: Default::default(),
+            is_closing: watch::Sender::new(false),
             settings,
             db,
             clients,
@@ -124,7 +125,7 @@ impl Compute {
             let worker = Worker::new(queue, conductor::TOPIC, Arc::new(self.conductor()), stop.clone());
             tasks.spawn(worker.does::<Conduct>().at_once(JOBS_AT_ONCE).run());
             tasks.spawn(self.clone().reconcile(stop.clone()));
-            tasks.spawn(self.clone().keep_servers_available(stop.clone()));
+            tasks.spawn(self.clone().recover_until_closing(stop.clone()));
             tasks.spawn(self.clone().resume_restored_servers(stop.clone()));
             tasks.spawn(self.clone().end_jobs_of_lost_hosts(stop.clone()));
         }
@@ -148,6 +149,14 @@ impl Compute {
         }
         tasks.spawn(self.send_heartbeats(stop));
         Box::pin(async move { drop(tasks.join_all().await) })
+    }
+
+    async fn recover_until_closing(self, stop: watch::Receiver<bool>) {
+        let mut is_closing = self.is_closing.subscribe();
+        tokio::select! {
+            () = self.keep_servers_available(stop) => {}
+            _ = is_closing.wait_for(|is_closing| *is_closing) => {}
+        }
     }
 
     fn spawn_hypervisor(&self, machine: Arc<Machine>, tasks: &mut JoinSet<()>, stop: &watch::Receiver<bool>) {

@@ -87,6 +87,9 @@ pub struct Details {
     #[serde(default)]
     pub host_epoch: i64,
     pub moving: Option<Move>,
+    /// The host that the server has left for its maintenance, and returns to. Any other move clears it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
     /// Set while ports or volumes are not yet bound to the server's host alone. No guest starts before that is done.
     pub handover: Option<Handover>,
     pub placement: Placement,
@@ -196,6 +199,7 @@ impl Details {
             epoch: 0,
             host_epoch: 0,
             moving: None,
+            home: None,
             handover: None,
             placement: Placement::default(),
             root: None,

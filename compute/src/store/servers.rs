@@ -1,7 +1,7 @@
 //! Servers, and the counters of hosts and projects that follow them.
 
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{Connection, Record, Select, Write, execute, rows};
+use kodiak_service::db::{AssertSqlSafe, Bind, Connection, Record, Select, Write, execute, rows};
 use kodiak_service::{Error, Result, audit, values};
 
 use crate::model::guest::{PowerState, ServerId};
@@ -110,6 +110,43 @@ pub async fn on_host(db: &mut Connection, host: &str) -> Result<Vec<Summary>> {
 pub async fn using_host(db: &mut Connection, host: &str) -> Result<Vec<ServerId>> {
     let sql = "SELECT id FROM compute_servers WHERE host = $1 OR other_host = $1 ORDER BY created_at, id";
     rows(db, sql, values![host]).await?.iter().map(|row| Ok(row.get("id")?)).collect()
+}
+
+/// The servers that wait to return to this host after its maintenance.
+pub async fn away_from(db: &mut Connection, host: &str) -> Result<Vec<ServerId>> {
+    let select = Select::<Server>::new().and("deleted = 0 AND details LIKE ?", values![r#"%"home":%"#]);
+    let servers = select.order("created_at, id".into()).all(db).await?;
+    Ok(servers.into_iter().filter(|it| it.details.home.as_deref() == Some(host)).map(|it| it.id).collect())
+}
+
+/// Where a server is.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Placed {
+    /// Its ID.
+    pub server: String,
+    /// Its host.
+    pub host: String,
+    /// Whether it has neither an action in progress nor a second host.
+    pub is_idle: bool,
+}
+
+pub async fn placed(db: &mut Connection, ids: &[String]) -> Result<Vec<Placed>> {
+    let mut found = Vec::new();
+    for ids in ids.chunks(500) {
+        let places: Vec<String> = (1..=ids.len()).map(|number| format!("${number}")).collect();
+        let sql = format!(
+            "SELECT id, host, other_host, task_state FROM compute_servers WHERE host IS NOT NULL AND id IN ({})",
+            places.join(", ")
+        );
+        for row in rows(db, AssertSqlSafe(sql), ids.iter().map(Bind::bind).collect()).await? {
+            let other_host: Option<String> = row.get("other_host")?;
+            let task: Option<String> = row.get("task_state")?;
+            let is_idle = other_host.is_none() && task.is_none();
+            found.push(Placed { server: row.get("id")?, host: row.get("host")?, is_idle });
+        }
+    }
+    Ok(found)
 }
 
 /// The servers that have two hosts and are in the error state.

@@ -286,6 +286,44 @@ async fn a_drain_moves_what_it_can_and_names_the_rest() {
 }
 
 #[tokio::test]
+async fn maintenance_moves_guests_and_brings_back_those_that_nobody_has_moved_since() {
+    on_hosts(&["h1", "h2", "h3"], async |cloud| {
+        let mut ids = Vec::new();
+        for _ in 0..4 {
+            ids.push(cloud.boot_on("h1", json!({})).await);
+        }
+        let [returning, moved, stopped, rescued] = &ids[..] else { unreachable!() };
+        cloud.act(stopped, json!({ "os-stop": null })).await;
+        cloud.act(rescued, json!({ "rescue": {} })).await;
+        let compute = &cloud.compute;
+        let host_of = async |id: &str| cloud.settled(id).await.host.unwrap();
+        let status = async || cloud.list(ADMIN, "/v2.1/os-services?host=h1").await[0]["status"].clone();
+
+        let report = compute.begin_maintenance("h1", &mut drop).await.unwrap();
+        assert_eq!((report.moved.len(), report.remaining.len()), (2, 1), "{report:?}");
+        assert!(report.remaining[0].server == *rescued && host_of(stopped).await == "h1");
+        assert_eq!((status().await, compute.count_guests("h1").await.unwrap()), (json!("disabled"), 1));
+
+        // A second maintenance does not change where a server belongs.
+        let second = host_of(returning).await;
+        let third = if second == "h2" { "h3" } else { "h2" };
+        compute.begin_maintenance(&second, &mut drop).await.unwrap();
+        compute.end_maintenance(&second, &mut drop).await.unwrap();
+        assert_eq!((host_of(returning).await, host_of(moved).await), (third.into(), third.into()));
+        admin(cloud, moved, live_to(&second)).await;
+
+        let report = compute.end_maintenance("h1", &mut drop).await.unwrap();
+        assert!(report.moved == [returning.clone()] && report.remaining.is_empty(), "{report:?}");
+        assert_eq!((host_of(returning).await, host_of(moved).await), ("h1".into(), second));
+        assert_eq!(
+            (status().await, cloud.settled(returning).await.details.home.clone()),
+            (json!("enabled"), None)
+        );
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_move_that_cannot_be_honoured_is_refused_and_changes_nothing() {
     on_hosts(&["h1"], async |cloud| {
         let id = cloud.boot_on("h1", json!({})).await;

@@ -10,7 +10,7 @@ use crate::model::guest::{Diagnostics, ServerId};
 use crate::model::metrics::{Period, Sample};
 use crate::model::server::Server;
 
-/// A question for a host. None of them changes a guest.
+/// A question for a host. Only the last one changes a guest.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
@@ -35,6 +35,8 @@ pub enum Request {
     Usage {
         period: Period,
     },
+    /// Shut all guests down, and then end the agent. The caller repeats it until that is done.
+    ShutDown,
 }
 
 /// A host's response. Its content is shown to the server's owner and is not trusted otherwise.
@@ -46,6 +48,7 @@ pub enum Response {
     Metrics(Vec<Sample>),
     Diagnostics(HostDiagnostics),
     Usage(HostUsage),
+    ShutDown { is_done: bool },
 }
 
 /// A guest's counters, and the driver that runs it.
@@ -74,6 +77,7 @@ pub async fn respond(hypervisor: &Hypervisor, dial: &dyn Dial, request: Request)
             let counters = hypervisor.diagnostics(&server).await?;
             Ok(Response::Diagnostics(HostDiagnostics { counters, driver: hypervisor.driver() }))
         }
+        Request::ShutDown => Err(Error::invalid("Only a host's agent can shut it down.")),
     }
 }
 

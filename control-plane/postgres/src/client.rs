@@ -61,6 +61,19 @@ impl Client {
         let response = self.0.get(format!("https://{}/patroni", node.ports().patroni)).send().await.ok()?;
         response.json().await.ok()
     }
+
+    /// Has the leader's Patroni hand over. It responds once the candidate has the leader key.
+    pub async fn switch_over(&self, leader: &Node, candidate: &Node, limit: Duration) -> Result<()> {
+        let action = "switch the database over";
+        let body = json!({ "leader": leader.member().label(), "candidate": candidate.member().label() });
+        let request = self.0.post(format!("https://{}/switchover", leader.ports().patroni));
+        let response = request.json(&body).timeout(limit).send().await;
+        let response = response.map_err(reqwest::Error::without_url).context(action)?;
+        if response.status().is_success() {
+            return Ok(());
+        }
+        Err(Error::failed(action, response.text().await.context(action)?))
+    }
 }
 
 impl Etcd {

@@ -24,6 +24,7 @@ mod roster;
 mod status;
 mod steps;
 mod supervisor;
+mod switchover;
 mod timers;
 mod upgrade;
 mod view;
@@ -35,6 +36,7 @@ pub use programs::check_programs;
 pub use roster::{Node, Ports, Roster, Standing};
 pub use status::{Role, Status};
 pub use supervisor::Supervisor;
+pub use switchover::Switchover;
 
 /// The number of nodes that run the database, once the cluster has as many.
 pub const MEMBERS: usize = 3;

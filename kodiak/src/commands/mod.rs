@@ -29,6 +29,7 @@ pub mod lan;
 pub mod launch;
 pub mod login;
 pub mod logs;
+pub mod maintenance;
 pub mod manpages;
 pub mod node;
 pub mod observe;

@@ -4,7 +4,7 @@ pub(super) mod abandon;
 
 use anyhow::Result;
 use clap::Subcommand;
-use kodiak_node::command::node;
+use kodiak_node::command::{maintenance, node};
 
 use crate::invocation::Invocation;
 
@@ -12,6 +12,7 @@ use crate::invocation::Invocation;
 #[derive(Subcommand, Debug)]
 pub enum NodeCommand {
     MayStop(Invocation<node::may_stop::MayStop>),
+    Restart(Invocation<maintenance::Restart>),
     Drain(Invocation<node::Drain>),
     Remove(Invocation<node::Remove>),
     Replace(Invocation<node::Replace>),
@@ -24,6 +25,7 @@ pub enum NodeCommand {
 pub fn run(command: NodeCommand) -> Result<()> {
     match command {
         NodeCommand::MayStop(command) => command.run(),
+        NodeCommand::Restart(command) => command.run(),
         NodeCommand::Drain(command) => command.run(),
         NodeCommand::Remove(command) => command.run(),
         NodeCommand::Replace(command) => command.run(),

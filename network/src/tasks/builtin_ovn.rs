@@ -72,6 +72,19 @@ impl Networks {
         self.lost_nodes.find_with(is_lost);
     }
 
+    /// Makes a standby the active node of the built-in OVN, if `node` is that now. The standby notices within seconds.
+    pub async fn hand_routers_over(&self, node: &str, successor: &str) -> Result<()> {
+        let mut db = self.db.write().await?;
+        if backend::holder(&mut db, LEASE).await?.as_deref() != Some(node) {
+            return Ok(());
+        }
+        // If the commit fails, this node's next round promotes it again.
+        self.host.demote_ovn();
+        backend::release(&mut db, LEASE, node).await?;
+        backend::lease(&mut db, LEASE, successor, FAILOVER_DURATION).await?;
+        Ok(db.commit().await?)
+    }
+
     async fn take_part_in_failover(self, node: String, is_alive: IsAlive, stop: watch::Receiver<bool>) {
         let expired_rounds = Mutex::new(0);
         let elect = || async { self.elect(&node, &is_alive, &mut *expired_rounds.lock().await).await };

@@ -66,6 +66,13 @@ impl Lease {
         }
     }
 
+    /// Lets another process take over at once. The work must have ended.
+    pub async fn release(&self) -> Result<()> {
+        let mut db = self.db.write().await?;
+        backend::release(&mut db, &self.name, &self.holder).await?;
+        Ok(db.commit().await?)
+    }
+
     async fn renew(&self) -> Result<()> {
         let attempt = async {
             let mut db = self.db.write().await?;

@@ -2,24 +2,22 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use axum::Router;
 use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, join, select};
+use futures_util::future::{BoxFuture, join};
 use kodiak_listener::{Listener, PinnedTls, Transport};
 use kodiak_service::serve::{self, ServerSettings};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
+use super::drain::DRAIN;
 use crate::config::settings::Settings;
 use crate::config::shared_address;
 
 /// All clients of a failed holder connect at once.
 const BACKLOG: u32 = 1024;
-/// A stopping node has given the shared address up, so a transfer there would stall for the whole drain time.
-const SHARED_DRAIN: Duration = Duration::from_secs(2);
 
 /// The bound sockets of one client port.
 pub struct Sockets {
@@ -48,14 +46,35 @@ impl Sockets {
 
     /// The sockets stay bound until they and all their listeners are dropped.
     pub fn open(&self, transport: &Transport, pinned: Option<&PinnedTls>) -> io::Result<ClientListener> {
-        let open = |socket: &std::net::TcpListener| -> io::Result<Listener> {
-            let listener = Listener::new(TcpListener::from_std(socket.try_clone()?)?, transport.clone());
-            Ok(match pinned {
-                Some(pinned) => listener.with_pinned(pinned.clone()),
-                None => listener,
+        let template = |socket: &std::net::TcpListener| -> io::Result<Template> {
+            Ok(Template {
+                socket: socket.try_clone()?,
+                transport: transport.clone(),
+                pinned: pinned.cloned(),
             })
         };
-        Ok(ClientListener { own: open(&self.own)?, shared: self.shared.as_ref().map(open).transpose()? })
+        Ok(ClientListener {
+            own: template(&self.own)?.open()?,
+            shared: self.shared.as_ref().map(template).transpose()?,
+        })
+    }
+}
+
+/// What a listener is made from. The shared address gets a new one after each drain.
+struct Template {
+    socket: std::net::TcpListener,
+    transport: Transport,
+    pinned: Option<PinnedTls>,
+}
+
+impl Template {
+    fn open(&self) -> io::Result<Listener> {
+        let listener =
+            Listener::new(TcpListener::from_std(self.socket.try_clone()?)?, self.transport.clone());
+        Ok(match &self.pinned {
+            Some(pinned) => listener.with_pinned(pinned.clone()),
+            None => listener,
+        })
     }
 }
 
@@ -71,7 +90,7 @@ fn bind_absent(address: SocketAddr) -> io::Result<std::net::TcpListener> {
 /// One client port, ready to be served. Each address has its own limit of connections.
 pub struct ClientListener {
     own: Listener,
-    shared: Option<Listener>,
+    shared: Option<Template>,
 }
 
 impl ClientListener {
@@ -83,19 +102,15 @@ impl ClientListener {
     /// Runs a server on each address, until all have ended. `server` gets a copy of `stop`.
     pub fn serve_with(
         self,
-        mut stop: watch::Receiver<bool>,
-        server: impl Fn(Listener, watch::Receiver<bool>) -> BoxFuture<'static, ()>,
+        stop: watch::Receiver<bool>,
+        server: impl Fn(Listener, watch::Receiver<bool>) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) -> BoxFuture<'static, ()> {
         let own = server(self.own, stop.clone());
         let Some(shared) = self.shared else { return own };
-        let shared = server(shared, stop.clone());
 
-        let give_up = async move {
-            // An error means that the sender is gone, which is a stop too.
-            let _ = stop.changed().await;
-            tokio::time::sleep(SHARED_DRAIN).await;
-        };
-        join(own, select(shared, give_up.boxed()).map(drop)).map(drop).boxed()
+        let shared =
+            async move { DRAIN.serve(&shared.socket, stop, |stop| Ok(server(shared.open()?, stop))).await };
+        join(own, shared).map(drop).boxed()
     }
 
     /// Serves an API until `stop` changes, and then drains the connections.
@@ -105,6 +120,7 @@ impl ClientListener {
         settings: &ServerSettings,
         stop: watch::Receiver<bool>,
     ) -> BoxFuture<'static, ()> {
-        self.serve_with(stop, |listener, stop| serve::run_on(listener, router.clone(), settings, stop))
+        let settings = settings.clone();
+        self.serve_with(stop, move |listener, stop| serve::run_on(listener, router.clone(), &settings, stop))
     }
 }

@@ -36,6 +36,7 @@
 //! costs only connections. The holder repeats its announcement every second, which corrects the clients' ARP caches.
 
 mod channel;
+mod drain;
 mod election;
 pub mod helper;
 pub(crate) mod listener;
@@ -45,6 +46,7 @@ use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
@@ -57,6 +59,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use self::channel::{HelperClient, Order, Status};
 use self::election::{Candidate, Voter};
 use crate::config::settings::Settings;
+use crate::lifecycle::Lifecycle;
 use crate::query::Query;
 use crate::query::address::{Rank, VoteRequest, VoteResponse};
 use crate::report::AddressState;
@@ -66,6 +69,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// A stopping node waits no longer for its helper and the voters. The lease then expires by itself.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
 const HAND_OVER_CHECK: Duration = Duration::from_millis(20);
+/// Time for busy clients to get a response that ends their connection. Closing it without notice races with their next request.
+const NOTICE: Duration = Duration::from_secs(1);
 
 /// The node's rank, or why it is unable to serve clients.
 pub(crate) type Fitness = Result<Rank, &'static str>;
@@ -82,6 +87,8 @@ pub(crate) struct SharedAddress {
     status: Mutex<Option<Status>>,
     /// Notified when the node changes what it asks of the voters.
     intent_changed: Notify,
+    /// The node is no candidate, because of maintenance or a stop.
+    is_away: AtomicBool,
 }
 
 impl SharedAddress {
@@ -97,6 +104,7 @@ impl SharedAddress {
             name,
             status: Mutex::default(),
             intent_changed: Notify::new(),
+            is_away: AtomicBool::new(false),
         }
     }
 
@@ -129,6 +137,41 @@ impl SharedAddress {
             never = self.campaign(fitness) => match never {},
             never = self.direct_helper(ip) => match never {},
         }
+    }
+
+    pub fn is_away(&self) -> bool {
+        self.is_away.load(Ordering::Relaxed)
+    }
+
+    /// Keeps this node from holding the address, until [`SharedAddress::come_back`].
+    pub fn stay_away(&self) {
+        self.is_away.store(true, Ordering::Relaxed);
+    }
+
+    pub fn come_back(&self) {
+        self.is_away.store(false, Ordering::Relaxed);
+    }
+
+    /// Gives the address up without failing a request. Requests in progress get about `limit` to finish.
+    pub async fn leave(&self, lifecycle: &Lifecycle, limit: Duration) {
+        struct MovingClients<'a>(&'a Lifecycle);
+
+        impl Drop for MovingClients<'_> {
+            fn drop(&mut self) {
+                self.0.set_moving_clients(false);
+            }
+        }
+
+        if *self.status.lock() != Some(Status::Holding) || self.voters().len() < 2 {
+            return self.stay_away();
+        }
+        lifecycle.set_moving_clients(true);
+        let _moving = MovingClients(lifecycle);
+        sleep(NOTICE).await;
+
+        let _closed = drain::DRAIN.close(limit).await;
+        self.stay_away();
+        self.hand_over().await;
     }
 
     /// Waits until another node can take the address. This node must be unfit already.

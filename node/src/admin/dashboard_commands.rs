@@ -17,17 +17,20 @@ use serde_json::{Map, Value};
 
 use super::Admin;
 use super::commands::{EVENTS, event_lines};
-use crate::command::{Command, Prepared, Request, device, node, shared_settings};
+use crate::command::{Command, Prepared, Request, device, maintenance, node, shared_settings};
 use crate::output::redirect::Caller;
 use crate::output::with_causes;
 
 /// None of them reveals a secret.
-const READING: &[&str] = &[shared_settings::Get::NAME, shared_settings::ShowHistory::NAME];
+const READING: &[&str] =
+    &[shared_settings::Get::NAME, shared_settings::ShowHistory::NAME, maintenance::Status::NAME];
 const CHANGING: &[&str] = &[
     device::Add::NAME,
     device::Replace::NAME,
     device::Remove::NAME,
     node::Drain::NAME,
+    maintenance::Start::NAME,
+    maintenance::End::NAME,
     shared_settings::Set::NAME,
     shared_settings::Unset::NAME,
     shared_settings::Undo::NAME,

@@ -43,7 +43,8 @@ pub fn run(destination: &Destination, request: &Request, sink: Rc<dyn Sink>) -> 
                 }
             },
             remote => {
-                let other = avoiding(remote, command.leaving_node.as_deref());
+                let other =
+                    avoiding(remote, command.leaving_node.as_deref().or(command.own_machine.as_deref()));
                 let remote = other.as_ref().unwrap_or(remote);
                 let body = serde_json::to_vec(&request.parameters)?;
                 let path = openapi::path_of(&request.name);

@@ -23,7 +23,7 @@ A token lets one host join under that name. Keep it secret until it has been use
 const DRAIN: &str = "Example: kodiak host drain hv1
 Running servers are live-migrated and stopped ones are cold-migrated. The exit status is 1 if a server remains.
 If the command is interrupted, the node continues, and `kodiak admin cancel` stops it. The host stays disabled until:
-  openstack compute service set --enable hv1 nova-compute";
+  kodiak maintenance end hv1";
 const REMOVE: &str = "Examples:
   kodiak host drain hv1 && kodiak host remove hv1
   kodiak host remove hv1 --force    for a host that has failed; evacuate its servers afterwards

@@ -21,6 +21,7 @@ pub mod device;
 pub mod host;
 pub mod identity;
 pub mod logs;
+pub mod maintenance;
 pub mod node;
 pub(crate) mod openapi;
 pub mod parameters;
@@ -71,6 +72,12 @@ const COMMANDS: &[Entry] = &[
     Entry::of::<device::SetWeight>(),
     Entry::of::<device::Accept>(),
     Entry::of::<node::may_stop::MayStop>(),
+    Entry::of::<maintenance::Start>(),
+    Entry::of::<maintenance::End>(),
+    Entry::of::<maintenance::BeforeReboot>(),
+    Entry::of::<maintenance::Status>(),
+    Entry::of::<maintenance::Restart>(),
+    Entry::of::<maintenance::Shutdown>(),
     Entry::of::<node::Drain>(),
     Entry::of::<node::Remove>(),
     Entry::of::<node::Replace>(),
@@ -122,6 +129,12 @@ pub trait Command: Args + Send + 'static {
 
     /// The member that the command may remove. That member cannot see the command to its end.
     fn leaving_node(&self) -> Option<&str> {
+        None
+    }
+
+    /// The machine whose maintenance this is. If that is a member, the command runs there. The shared address may move
+    /// meanwhile, so a profile prefers the address of another member.
+    fn own_machine(&self) -> Option<&str> {
         None
     }
 
@@ -257,6 +270,7 @@ type Work = Box<dyn FnOnce(&Context) -> Result<Outcome> + Send>;
 struct Parsed {
     effect: Effect,
     leaving_node: Option<String>,
+    own_machine: Option<String>,
     masked_arguments: Option<String>,
     work: Work,
 }
@@ -282,6 +296,7 @@ impl Entry {
                 Ok(Parsed {
                     effect: command.effect(),
                     leaving_node: command.leaving_node().map(str::to_owned),
+                    own_machine: command.own_machine().map(str::to_owned),
                     masked_arguments: command.masked_arguments(),
                     work: Box::new(|context| command.run(context)),
                 })
@@ -300,6 +315,7 @@ pub(crate) struct Prepared {
     pub effect: Effect,
     entry: &'static Entry,
     leaving_node: Option<String>,
+    own_machine: Option<String>,
     masked_arguments: Option<String>,
     work: Work,
 }
@@ -314,8 +330,8 @@ impl Prepared {
             )
         })?;
         let matches = parameters::parse(entry.definition(), &request.parameters)?;
-        let Parsed { effect, leaving_node, masked_arguments, work } = (entry.parse)(&matches)?;
-        Ok(Prepared { request, effect, entry, leaving_node, masked_arguments, work })
+        let Parsed { effect, leaving_node, own_machine, masked_arguments, work } = (entry.parse)(&matches)?;
+        Ok(Prepared { request, effect, entry, leaving_node, own_machine, masked_arguments, work })
     }
 
     /// The value of `--node`.

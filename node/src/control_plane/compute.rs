@@ -123,7 +123,7 @@ async fn start(bound: Bound, wiring: &mut Wiring<'_>) -> Result<()> {
     let (router, stop) = (compute.router(wiring.verifier.clone())?, wiring.stopped.clone());
     let router = wiring.lifecycle.close_when_stopping(router);
     wiring.tasks.spawn(bound.listener.serve(router, &server, stop));
-    let serve_console = |listener, stop| compute.clone().serve_console_on(listener, stop);
+    let serve_console = move |listener, stop| compute.clone().serve_console_on(listener, stop);
     wiring.tasks.spawn(console.listener.serve_with(wiring.stopped.clone(), serve_console));
     Ok(())
 }
@@ -139,6 +139,17 @@ pub async fn start_workers(wiring: &mut Wiring<'_>) -> Result<()> {
 pub async fn start_gateway(wiring: &mut Wiring<'_>) -> Result<()> {
     let own = kodiak_compute::Settings { roles: BTreeSet::new(), ..section(wiring.settings)? };
     run(own, String::new(), wiring).await.map(drop)
+}
+
+fn let_volumes_follow(volumes: &kodiak_volume::Volumes, compute: &Compute) {
+    let locate = compute.locator();
+    volumes.find_servers_with(move |servers| {
+        let located = locate(servers);
+        Box::pin(async move {
+            let hosts = located.await?.into_iter();
+            Ok(hosts.map(|it| (it.server, kodiak_volume::ServerHost::new(it.host, it.is_idle))).collect())
+        })
+    });
 }
 
 /// Opens the service, and spawns its gateway and its roles other than the API.
@@ -180,6 +191,7 @@ async fn run(own: kodiak_compute::Settings, console_url: String, wiring: &mut Wi
         wiring.tasks.spawn(compute.serve_hosts(listener, wiring.stopped.clone()).await?);
         tracing::info!(address, "gateway for hosts started");
         wiring.endpoints.services.insert("hosts".into(), address);
+        wiring.volumes.iter().for_each(|volumes| let_volumes_follow(volumes, &compute));
     }
     wiring.tasks.spawn(compute.clone().background(wiring.stopped.clone()));
     wiring.compute = Some(compute.clone());

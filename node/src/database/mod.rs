@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use kodiak_cluster::{ClusterMap, Home, Member, MemberState};
-use kodiak_postgres::{Folder, Node, Ports, Roster, Standing, Status, Supervisor};
+use kodiak_postgres::{Folder, Node, Ports, Roster, Standing, Status, Supervisor, Switchover};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -193,6 +193,20 @@ impl Watcher {
             }
             Source::External(replication) => DatabaseState::External(replication.borrow().clone()),
         }
+    }
+
+    /// `None` unless this node has the primary of the managed database.
+    pub async fn prepare_switchover(&self, successors: &[String]) -> Result<Option<Switchover>> {
+        let Source::Managed(managed, maps) = &self.source else { return Ok(None) };
+        let roster = managed.roster(&maps.borrow());
+        Ok(Box::pin(managed.supervisor()?.prepare_switchover(roster, successors)).await?)
+    }
+
+    /// Stops the daemons of a managed database. Only the node's next process starts them again.
+    pub async fn stop(&self) -> Result<()> {
+        let Source::Managed(managed, _) = &self.source else { return Ok(()) };
+        self.task.abort();
+        stop(&managed.folder).await
     }
 
     /// Stops the daemons of a node that the cluster has removed.

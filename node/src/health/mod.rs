@@ -60,6 +60,11 @@ impl Node {
         self.status.as_ref().ok().map(|status| &status.report)
     }
 
+    /// For the question what else could stop if this node did.
+    pub(crate) fn assume_stopped(&mut self) {
+        self.status = Err("it is in maintenance".into());
+    }
+
     /// Empty if it is down.
     pub(crate) fn holdings(&self) -> &[Holding] {
         self.status.as_ref().map_or(&[], |status| &status.holdings)

@@ -13,7 +13,7 @@ impl Lifecycle {
     pub fn close_when_stopping(self: &Arc<Self>, router: Router) -> Router {
         let lifecycle = self.clone();
         router.layer(axum::middleware::map_response(move |mut response: Response| {
-            if lifecycle.is_stopping() {
+            if lifecycle.closes_connections() {
                 // A protocol upgrade keeps its own value.
                 response.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
             }

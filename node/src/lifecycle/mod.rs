@@ -26,12 +26,16 @@ const CHECK_WINDOW: Duration = Duration::from_secs(60);
 /// How long a peer's response counts. A round of heartbeats takes 5 s while another peer hangs, and one may be missed.
 pub(crate) const RESPONSE_VALIDITY: Duration = Duration::from_secs(15);
 
+/// Why a stopping node is unready.
+pub(crate) const STOPPING: &str = "the node is stopping";
+
 /// Where this process is between its start and its end.
 pub struct Lifecycle {
     store: Arc<Store>,
     /// What a restarted member still waits for.
     waiting_for: Mutex<Option<&'static str>>,
     is_stopping: AtomicBool,
+    is_moving_clients: AtomicBool,
     last_readiness_check: Mutex<Option<Instant>>,
 }
 
@@ -41,6 +45,7 @@ impl Lifecycle {
             store,
             waiting_for: Mutex::default(),
             is_stopping: AtomicBool::new(false),
+            is_moving_clients: AtomicBool::new(false),
             last_readiness_check: Mutex::default(),
         }
     }
@@ -56,6 +61,16 @@ impl Lifecycle {
 
     pub fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    /// Whether responses should tell clients not to reuse their connections.
+    pub fn closes_connections(&self) -> bool {
+        self.is_stopping() || self.is_moving_clients.load(Ordering::Relaxed)
+    }
+
+    /// Set while the node is giving the shared address up.
+    pub fn set_moving_clients(&self, is_moving: bool) {
+        self.is_moving_clients.store(is_moving, Ordering::Relaxed);
     }
 
     /// Notes that a load balancer may be watching this node.

@@ -94,7 +94,7 @@ impl Proxy {
         let fronts =
             Fronts { swift: self.rate_limits.enforce(self.swift), s3: self.rate_limits.enforce(self.s3) };
         let serve_until = |stop: watch::Receiver<bool>| {
-            self.listener.serve_with(stop, |listener, stop| {
+            self.listener.serve_with(stop, move |listener, stop| {
                 let fronts = Fronts { swift: fronts.swift.clone(), s3: fronts.s3.clone() };
                 server::serve_on(listener, fronts, self.server.clone(), stop).boxed()
             })

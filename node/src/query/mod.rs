@@ -60,6 +60,8 @@ pub enum Query {
     Address(address::VoteRequest),
     /// A question for the member's [`crate::alerts::Alerter`].
     Alerts(serde_json::Value),
+    /// A question for the member's [`crate::maintenance::Maintenance`].
+    Maintenance(serde_json::Value),
 }
 
 impl Query {

@@ -37,6 +37,8 @@ pub struct RouterState {
     /// The setting `cluster.ovn_failover`.
     pub has_failover: bool,
     pub is_active: bool,
+    /// It has just become active, and its OVN does not drive the routers yet.
+    pub is_rebuilding: bool,
     /// The range of `kodiak lan enable`, as FIRST-LAST.
     pub lan: Option<String>,
     /// Why this node could not take over now, as a clause without a full stop.

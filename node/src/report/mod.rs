@@ -3,6 +3,7 @@
 mod checkpoint;
 mod failover;
 mod machine;
+mod maintenance;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,6 +15,7 @@ use crate::finding::{Code, Finding};
 pub use checkpoint::CheckpointState;
 pub use failover::{DatabaseState, Replication, RouterState, Standby};
 pub use machine::{Drive, Location, MachineState};
+pub use maintenance::{MaintenanceState, Phase};
 
 /// The part of a node's health that releases up to e5b74ca do not report.
 #[derive(Default, Serialize, Deserialize)]
@@ -79,6 +81,7 @@ pub struct Report {
     pub locations: BTreeMap<String, Location>,
     /// `None` up to release 0.4.0.
     pub machine: Option<MachineState>,
+    pub maintenance: MaintenanceState,
 }
 
 impl Report {
@@ -90,6 +93,17 @@ impl Report {
     /// Whether a second node has every commit of the managed database.
     pub(crate) fn has_database_standby(&self) -> bool {
         matches!(&self.database, Some(DatabaseState::Managed(status)) if !status.synchronous.is_empty())
+    }
+
+    /// Whether the database's primary is on the machine of this report, whose node is `name`.
+    pub(crate) fn has_primary(&self, name: &str) -> bool {
+        match &self.database {
+            Some(DatabaseState::Managed(status)) => status.primary.as_deref() == Some(name),
+            Some(DatabaseState::External(Some(replication))) => {
+                replication.primary.is_none_or(|primary| primary.is_loopback() || Some(primary) == self.ip)
+            }
+            _ => false,
+        }
     }
 
     /// What to do about each device that has filled up during its backfill.

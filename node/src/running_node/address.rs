@@ -30,6 +30,9 @@ impl RunningNode {
         if let Some(reason) = self.why_no_traffic() {
             return Err(reason);
         }
+        if self.address.is_away() {
+            return Err("the node has given it up");
+        }
 
         let ports = shared_address::listeners(self.health.settings()).len();
         let has_apis = self.roles.has(Role::Api) && *self.control_plane.borrow() == State::Running;

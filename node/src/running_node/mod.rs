@@ -31,6 +31,7 @@ use crate::health::may_stop::StopCheck;
 use crate::health::{FactSources, Facts, Monitor};
 use crate::lifecycle::Lifecycle;
 use crate::lifecycle::lost_nodes::LostNodes;
+use crate::maintenance::Maintenance;
 use crate::object_plane::devices::Inventory;
 use crate::object_plane::losses::LossWatch;
 use crate::object_plane::readiness::Probe;
@@ -53,7 +54,8 @@ pub struct RunningNode {
     /// Set from the end of the start until the listeners close.
     pub is_serving: Arc<AtomicBool>,
     pub lifecycle: Arc<Lifecycle>,
-    pub address: SharedAddress,
+    pub address: Arc<SharedAddress>,
+    pub(crate) maintenance: Arc<Maintenance>,
     pub lost_nodes: Arc<LostNodes>,
     pub stop_check: StopCheck,
     pub health: Monitor,
@@ -69,7 +71,7 @@ pub struct RunningNode {
     pub time: Arc<Timekeeper>,
     pub losses: LossWatch,
     /// `None` unless the node uses PostgreSQL.
-    pub(crate) database: Option<crate::database::Watcher>,
+    pub(crate) database: Option<Arc<crate::database::Watcher>>,
     /// Set while the network service runs.
     pub host: parking_lot::Mutex<Option<kodiak_host::Host>>,
     pub witness: Arc<Witness>,
@@ -87,6 +89,13 @@ impl RunningNode {
         self.membership.clone().zip(self.peers.clone())
     }
 
+    /// Lets maintenance read this node's report, and commands reach maintenance.
+    pub fn connect_maintenance(self: &Arc<Self>) {
+        let running = Arc::downgrade(self);
+        self.maintenance.report_with(move || Some(running.upgrade()?.report()));
+        self.commands.set_maintenance(&self.maintenance);
+    }
+
     pub fn root_key_exchange(&self) -> Exchange<'_> {
         Exchange { root_key: &self.root_key, cluster: self.membership.as_deref().zip(self.peers.as_deref()) }
     }
@@ -100,13 +109,16 @@ impl RunningNode {
             traffic: &self.traffic,
             control_plane: &self.control_plane,
             is_member: self.membership.is_some(),
-            findings: findings.chain(self.alerts.findings()).collect(),
+            findings: findings.chain(self.alerts.findings()).chain(self.maintenance.finding()).collect(),
         };
         self.health.facts(sources).await
     }
 
     pub async fn send_alerts(&self) -> Infallible {
-        self.alerts.run(|| self.reloader.settings(), || self.health.findings_in_background()).await
+        tokio::select! {
+            never = self.alerts.run(|| self.reloader.settings(), || self.health.findings_in_background()) => never,
+            () = self.maintenance.shutdown_begun() => std::future::pending().await,
+        }
     }
 
     /// The future does not keep the node's devices open.

@@ -41,6 +41,7 @@ impl RunningNode {
             }
             Query::Address(request) => serde_json::to_string(&self.address.vote(caller, request)),
             Query::Alerts(question) => self.alerts.respond(caller, question).await,
+            Query::Maintenance(question) => Box::pin(self.maintenance.respond(question)).await,
             Query::Facts => serde_json::to_string(&self.facts().await),
             Query::CallBack => serde_json::to_string(&self.lifecycle.reaches(caller).await),
             Query::UnlistedLoss(subject) => {

@@ -15,7 +15,7 @@ impl RunningNode {
     /// Why another node would serve clients better. It calls nothing, so a few dead nodes cannot fail all others.
     pub fn why_no_traffic(&self) -> Option<&'static str> {
         if self.lifecycle.is_stopping() {
-            return Some("the node is stopping");
+            return Some(crate::lifecycle::STOPPING);
         }
         if !self.is_serving.load(Ordering::Relaxed) {
             return Some("the node is starting");
@@ -61,6 +61,7 @@ impl HealthCheck for RunningNode {
     }
 
     fn is_stopping(&self) -> bool {
-        self.lifecycle.is_stopping() || self.membership.as_deref().is_some_and(crate::lifecycle::is_leaving)
+        self.lifecycle.closes_connections()
+            || self.membership.as_deref().is_some_and(crate::lifecycle::is_leaving)
     }
 }

@@ -98,6 +98,9 @@ impl RunningNode {
         Some(RouterState {
             has_failover: cluster.ovn_failover,
             lan: lan.map(|lan| format!("{}-{}", lan.first, lan.last)),
+            is_rebuilding: running
+                .as_ref()
+                .is_some_and(|host| host.holds_ovn_lease() && !host.drives_routers()),
             is_active: running.is_some_and(|host| host.holds_ovn_lease()),
             obstacle: obstacle.map(str::to_owned),
         })
@@ -148,9 +151,10 @@ impl RunningNode {
             lacks_proxy: !self.roles.has(Role::Proxy),
             holds_blocks: Some(self.losses.store.holds_blocks()),
             address: self.address.state(self.address_fitness()),
-            database: self.database.as_ref().map(Watcher::state),
+            database: self.database.as_deref().map(Watcher::state),
             routers: self.routers(),
             unreachable: self.lost_nodes.unreachable(),
+            maintenance: self.maintenance.state(),
             ip: self.health.settings().cluster.listen.map(|address| address.ip()),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),

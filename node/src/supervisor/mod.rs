@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use kodiak_adapters::verifier::LateVerifier;
 use kodiak_service::context::Verifier;
-use kodiak_service::db::{Database, DatabaseSettings, DbError, row};
+use kodiak_service::db::{Database, DatabaseSettings, DbError, PAUSE, row};
 use kodiak_service::values;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -194,17 +194,19 @@ impl<'a> Supervisor<'a> {
             let starting = self.environment.start(&mut attempt.backend, listeners, &mut endpoints, &stopped);
             match self.watched(STEP_TIMEOUT, starting).await {
                 Ok(mut services) => {
+                    let maintained = std::mem::take(&mut services.maintained);
                     self.environment.running.health.set_cloud(Some(CloudSource {
                         database: attempt.backend.database().clone(),
-                        volumes: services.volumes.clone(),
+                        volumes: maintained.volumes.clone(),
                     }));
                     let database = attempt.backend.database().clone();
                     self.environment.running.commands.start_control_plane(database, services.identity());
-                    self.volumes.replace(services.volumes.take());
+                    self.volumes.replace(maintained.volumes.clone());
                     self.verifier.set(services.verifier.clone());
-                    if let Some(compute) = &services.compute {
+                    if let Some(compute) = &maintained.compute {
                         self.compute.get_or_init(|| compute.clone());
                     }
+                    self.environment.running.maintenance.set_services(Some(maintained));
                     self.endpoints.replace(endpoints);
                     self.set(State::Running);
                     return (attempt, services);
@@ -267,11 +269,16 @@ impl<'a> Supervisor<'a> {
     async fn monitor(&self, database: Database, probe: Option<Database>) -> Infallible {
         loop {
             sleep(PROBE_INTERVAL).await;
-            self.set(match &probe {
+            let begun = tokio::time::Instant::now();
+            let state = match &probe {
                 _ if database.is_suspended() => State::Failed(REPLACED.into()),
                 Some(probe) => check(probe).await,
                 None => State::Running,
-            });
+            };
+            // Requests wait for a planned switchover, and would fail at once if it counted as an outage.
+            if !PAUSE.has_overlapped(begun) {
+                self.set(state);
+            }
         }
     }
 

@@ -23,6 +23,7 @@ use crate::control_plane::insiders::Insiders;
 use crate::control_plane::listeners::{IDENTITY, Listeners};
 use crate::control_plane::wiring::Wiring;
 use crate::control_plane::{compute, descriptor, identity, image, volume};
+use crate::maintenance;
 use crate::running_node::RunningNode;
 
 /// What the control plane gets from its process. None of it depends on the database.
@@ -68,8 +69,7 @@ impl Backend {
 pub struct Services {
     /// Knows the users: identity in this process, or an external Keystone.
     pub verifier: Arc<dyn Verifier>,
-    pub compute: Option<kodiak_compute::Compute>,
-    pub volumes: Option<kodiak_volume::Volumes>,
+    pub maintained: maintenance::Services,
     identity: Option<identity::Serving>,
     tasks: JoinSet<()>,
 }
@@ -121,7 +121,12 @@ impl Environment<'_> {
         let verifier = external.or(identity.as_ref().map(identity::Serving::verifier));
         let verifier = verifier.context("the services require [identity] or [proxy.keystone]")?;
         let Backend::Full(control) = backend else {
-            return Ok(Services { verifier, compute: None, volumes: None, identity, tasks: JoinSet::new() });
+            return Ok(Services {
+                verifier,
+                maintained: Default::default(),
+                identity,
+                tasks: JoinSet::new(),
+            });
         };
         let insiders = Insiders::new(verifier.clone());
         let admin_project = identity.as_ref().and_then(|identity| identity.admin_project.clone());
@@ -160,11 +165,8 @@ impl Environment<'_> {
             start_volume_worker(listeners, &mut wiring).await?;
         }
         let Wiring { compute, volumes, networks, host, mut tasks, .. } = wiring;
-        let lost = &self.running.lost_nodes;
-        compute.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
-        volumes.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
-        networks.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
-        *self.running.host.lock() = networks.map(|_| host);
+        let maintained = maintenance::Services { compute, volumes, networks, host: Some(host) };
+        self.connect(&maintained);
         if has_api {
             let reloaded = self.running.reloader.settings();
             if let Some(checkpoints) = Checkpoints::new(settings, &reloaded, self.folder, control)? {
@@ -173,7 +175,16 @@ impl Environment<'_> {
             }
             control.keep_copies((settings, self.folder), &self.store, stopped);
         }
-        Ok(Services { verifier, compute, volumes, identity, tasks })
+        Ok(Services { verifier, maintained, identity, tasks })
+    }
+
+    /// Tells the services what the node knows, and the other way round.
+    fn connect(&self, maintenance::Services { compute, volumes, networks, host }: &maintenance::Services) {
+        let lost = &self.running.lost_nodes;
+        compute.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
+        volumes.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
+        networks.iter().for_each(|service| service.find_lost_nodes_with(lost.verdict()));
+        *self.running.host.lock() = host.clone().filter(|_| networks.is_some());
     }
 }
 

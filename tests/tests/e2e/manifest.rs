@@ -70,6 +70,7 @@ const ALLOWED: [(&str, &[&str]); 32] = [
             "kodiak-cluster",
             "kodiak-compute",
             "kodiak-dashboard",
+            "kodiak-fs",
             "kodiak-host",
             "kodiak-identity",
             "kodiak-image",

@@ -56,6 +56,7 @@ const LAYERS: [(&str, &[&str]); 7] = [
             "shared_settings",
             "health",
             "review",
+            "maintenance",
             "command",
         ],
     ),

@@ -346,6 +346,15 @@ impl Exports {
         }
     }
 
+    /// Stores what was written to one volume, if this process serves it.
+    pub async fn settle_one(&self, volume: &str) -> Result<()> {
+        let settling = self.own.lock().await.get(volume).map(Server::settle);
+        match settling {
+            Some(settling) => settling.await,
+            None => Ok(()),
+        }
+    }
+
     /// Whether this process serves a volume that another writer has opened since.
     pub async fn is_fenced(&self, volume: &str) -> bool {
         let device = self.own.lock().await.get(volume).map(Server::device);

@@ -4,6 +4,7 @@ mod attachments;
 mod backups;
 mod failover;
 mod folders;
+mod follow;
 mod found;
 mod groups;
 mod host_claim;
@@ -50,6 +51,7 @@ use tokio::sync::watch;
 
 pub use attachments::NewAttachment;
 pub use backups::{BackupRecord, NewBackup};
+pub use follow::{PinnedVolume, ServerHost};
 pub use found::{Adopted, known_as};
 pub use groups::{Members, group_type};
 pub use images::NewImage;
@@ -116,6 +118,9 @@ pub struct Parts {
     takes_events: watch::Sender<bool>,
     silence: resume::Silence,
     lost_nodes: kodiak_service::heartbeat::LostNodes,
+    find_servers: OnceLock<follow::FindServers>,
+    /// Held while a volume moves to another running node.
+    handing_over: tokio::sync::Mutex<()>,
     /// Whether this node is cut off from the object store.
     is_isolated: watch::Sender<bool>,
     /// Whether this process has tried once to export each attached volume.
@@ -194,6 +199,8 @@ impl Volumes {
             compute: Arc::default(),
             silence: resume::Silence::default(),
             lost_nodes: Default::default(),
+            find_servers: OnceLock::new(),
+            handing_over: Default::default(),
             is_isolated: watch::Sender::new(false),
             has_exported: watch::Sender::new(false),
             store_free_bytes: u64::MAX.into(),

@@ -101,6 +101,9 @@ impl Volumes {
         if self.compute.get().is_some() {
             row.capabilities.insert(SENDS_EVENTS.into(), true.into());
         }
+        if self.find_servers.get().is_some() {
+            row.capabilities.insert(super::follow::SERVES_TUNNELS.into(), true.into());
+        }
         row
     }
 

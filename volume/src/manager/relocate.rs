@@ -38,7 +38,8 @@ impl Unit {
     }
 
     pub async fn of_group(db: &mut Connection, group: &str, pool: &str) -> Result<Unit> {
-        let members = Select::<Volume>::new().equal("group_id", group).equal("host", pool).all(db).await?;
+        let members = Select::<Volume>::new().equal("group_id", group).equal("host", pool);
+        let members = members.order("id".into()).all(db).await?;
         Unit::new(db, pool, Some(group.to_owned()), members).await
     }
 
@@ -54,9 +55,13 @@ impl Unit {
 
     /// Whether the unit must stay even if its back end is down: a client may still have it open, or a job names its pool.
     pub async fn is_pinned(&self, db: &mut Connection) -> Result<bool> {
+        Ok(!self.is_unexported() || self.has_pinned_job(db).await?)
+    }
+
+    async fn has_pinned_job(&self, db: &mut Connection) -> Result<bool> {
         let is_rewritten =
             |it: &Volume| matches!(it.status, VolumeStatus::Maintenance | VolumeStatus::Retyping);
-        if self.volumes.iter().any(|volume| volume.exported || is_rewritten(volume)) {
+        if self.volumes.iter().any(is_rewritten) {
             return Ok(true);
         }
         // The job of a clone opens its source.
@@ -68,7 +73,7 @@ impl Unit {
     /// Whether each client is a server that uses a tunnel: the one that asks for `attachment`, one on another host, or one whose
     /// volume is multiattach. Any other client could lose unflushed writes in a move.
     pub async fn can_follow(&self, db: &mut Connection, attachment: &Attachment) -> Result<bool> {
-        let mut clients: Vec<Attachment> = among(db, "volume_id", &ids(&self.volumes)).await?;
+        let mut clients = self.clients(db).await?;
         clients.retain(|it| it.status != AttachStatus::Reserved);
         let follows = |volume: &Volume| {
             let own: Vec<_> = clients.iter().filter(|it| it.volume_id == volume.id).collect();
@@ -98,12 +103,29 @@ impl Unit {
 
     /// Whether the unit can leave a back end that is running.
     pub async fn is_idle(&self, db: &mut Connection, queue: &Queue) -> Result<bool> {
+        Ok(self.is_unexported() && self.is_quiet(db, queue).await?)
+    }
+
+    /// Whether no job uses the unit, or is about to.
+    pub async fn is_quiet(&self, db: &mut Connection, queue: &Queue) -> Result<bool> {
         for job in self.jobs() {
             if queue.is_under_way(db, job).await? {
                 return Ok(false);
             }
         }
-        Ok(self.unfinished_clones(db).await?.is_empty() && !self.is_pinned(db).await?)
+        Ok(self.unfinished_clones(db).await?.is_empty() && !self.has_pinned_job(db).await?)
+    }
+
+    /// The attachments of its volumes, sorted by ID.
+    pub async fn clients(&self, db: &mut Connection) -> Result<Vec<Attachment>> {
+        let mut clients: Vec<Attachment> = among(db, "volume_id", &ids(&self.volumes)).await?;
+        clients.sort_by(|a, b| a.id.cmp(&b.id));
+        Ok(clients)
+    }
+
+    /// The IDs of its exported volumes.
+    pub fn exported(&self) -> impl Iterator<Item = &str> {
+        self.volumes.iter().filter(|volume| volume.exported).map(|volume| volume.id.as_str())
     }
 
     pub fn is_unexported(&self) -> bool {
@@ -189,7 +211,8 @@ impl Volumes {
         let mut volume: Volume = get(&mut db, "volume", &seen.id).await?;
         let Some(peers) = Peers::of(&mut db, volume.host.as_deref()).await? else { return Ok(volume) };
         let by_compute = attachment.is_some_and(|attachment| attachment.by_compute);
-        let named = connector.get("host").and_then(Value::as_str).filter(|_| !by_compute);
+        let is_tunnelled = by_compute && wants_private_socket(connector);
+        let named = connector.get("host").and_then(Value::as_str).filter(|_| !by_compute || is_tunnelled);
         let on_host = |host: &str| peers.targets().chain([&peers.current]).find(|it| it.machine() == host);
         let target = match connector.get("initiator") {
             // An iSCSI target is reachable from anywhere.
@@ -199,7 +222,8 @@ impl Volumes {
         let unit = Unit::of_volume(&mut db, &volume).await?;
         // Compute tunnels a private socket to its hosts, so an export can stay where it is.
         let is_served = volume.exported || !unit.is_unexported() && peers.current.is_up();
-        let stays = is_served && by_compute && wants_private_socket(connector);
+        let is_busy = peers.current.is_up() && !unit.is_idle(&mut db, &self.queue).await?;
+        let stays = is_tunnelled && (is_served || is_busy);
         let target = target.filter(|target| target.id != peers.current.id && !stays);
         // Without a name, the client may be on the volume's node and have come through a load balancer.
         if volume.exported && target.is_some_and(|target| by_compute || named == Some(target.machine())) {

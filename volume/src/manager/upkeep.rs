@@ -54,7 +54,7 @@ impl Volumes {
         })
     }
 
-    async fn look_after(self, mut stop: watch::Receiver<bool>) {
+    fn spawn_workers(&self, stop: &watch::Receiver<bool>) -> JoinSet<()> {
         let mut workers = JoinSet::new();
         for backend in self.backends.clone() {
             let work = move |stop| backend.clone().work(stop);
@@ -63,6 +63,9 @@ impl Volumes {
         let volumes = self.clone();
         let watch_peers = move |stop| volumes.clone().watch_peers(stop);
         workers.spawn(run_while(self.runs_backends.subscribe(), stop.clone(), watch_peers));
+        let volumes = self.clone();
+        let follow = move |stop| volumes.clone().keep_following_servers(stop);
+        workers.spawn(run_while(self.runs_backends.subscribe(), stop.clone(), follow));
         let (queue, compute) = (self.queue.clone(), self.compute.clone());
         let events = move |stop| {
             let worker = Worker::new(&queue, EVENTS, compute.clone(), stop);
@@ -76,6 +79,11 @@ impl Volumes {
         let volumes = self.clone();
         let discard = move |stop| volumes.clone().keep_discarding_logs(stop);
         workers.spawn(run_while(self.runs_backends.subscribe(), stop.clone(), discard));
+        workers
+    }
+
+    async fn look_after(self, mut stop: watch::Receiver<bool>) {
+        let workers = self.spawn_workers(&stop);
         let mut turns = tokio::time::interval(TURN);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut strange = HashSet::new();

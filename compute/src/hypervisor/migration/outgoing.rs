@@ -79,6 +79,9 @@ impl Operation<'_> {
             ));
         }
         hypervisor.end_snapshot(&self.libvirt, id).await?;
+        if hypervisor.is_real() {
+            self.reconnect_disks().await?;
+        }
         let outgoing = Transit::Outgoing { migration: migration.into(), epoch: self.guest.epoch };
         hypervisor.records.set_transit(id, Some(outgoing)).await?;
         let signal = hypervisor.transfers.begin(id, Some(migration));

@@ -90,6 +90,29 @@ async fn memory_disks_and_hot_plugged_devices_move() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs QEMU and OVN"]
+async fn a_guest_moves_although_its_export_has_restarted_since_its_last_request() {
+    let (a, b) = pair().await;
+    let mut guest = movable_guest(&a, &b).await;
+    let sockets = tempfile::tempdir().unwrap();
+    let (disk, mut export) = volume(sockets.path(), "volume").await;
+    let socket = disk.socket.clone();
+    guest.volumes.push(disk);
+    boot(&a, &guest).await;
+    // After this write, QEMU must flush the volume to finish the migration.
+    a.ssh(GUEST, "dd if=/dev/zero of=/dev/vdd bs=4k seek=1 count=1 oflag=direct").await;
+
+    export.kill().await.unwrap();
+    fs::remove_file(socket).unwrap();
+    let _export = volume(sockets.path(), "volume").await;
+
+    move_live(&guest, &a, &b, "b").await;
+    assert_eq!(b.ssh(GUEST, "head -1 /dev/vdd").await, "volume");
+    a.end().await;
+    b.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs QEMU and OVN"]
 async fn a_guest_runs_on_one_host_whatever_interrupts_its_migration() {
     let (mut a, b) = pair().await;
     let guest = movable_guest(&a, &b).await;

@@ -17,6 +17,7 @@ mod migrate;
 #[cfg(test)]
 mod outage_tests;
 mod pairing;
+mod pause;
 mod postgres;
 mod record;
 mod select;
@@ -51,6 +52,8 @@ pub use group::Work;
 #[doc(hidden)]
 pub use listener::Listener;
 pub use migrate::Migration;
+#[doc(hidden)]
+pub use pause::{PAUSE, Pause};
 use postgres::connect_postgres;
 pub use record::Record;
 pub use select::Select;
@@ -205,7 +208,7 @@ impl Database {
 
     /// A connection for reading.
     pub fn read(&self) -> Asked<'_, PoolConnection<Any>> {
-        Box::pin(self.writers.acquire(Instant::now() + timeouts::WAIT))
+        Box::pin(PAUSE.avoid(|| self.writers.acquire(Instant::now() + timeouts::WAIT)))
     }
 
     /// A transaction, which no other one runs beside. Dropped, it leaves nothing. Do no slow work while holding it:
@@ -363,11 +366,18 @@ impl Writers {
             Connections::Sqlite(pool) => pool.acquire().await?,
             Connections::Postgres(postgres) => postgres.acquire(deadline).await?,
         };
+        if self.kind == Kind::Postgres && PAUSE.has_overlapped(Instant::now()) {
+            return Err(failure::unreachable("the database is switching over".to_owned()));
+        }
         // It may have been suspended during the wait.
         check().map(|()| connection)
     }
 
     async fn alone(&self) -> Result<Write, sqlx::Error> {
+        PAUSE.avoid(|| self.begin()).await
+    }
+
+    async fn begin(&self) -> Result<Write, sqlx::Error> {
         let started = Instant::now();
         let turn = timeout_at(started + timeouts::WAIT, self.turn.clone().acquire_owned());
         let turn = turn.await.map_err(|_| sqlx::Error::PoolTimedOut)?.map_err(|_| sqlx::Error::PoolClosed)?;

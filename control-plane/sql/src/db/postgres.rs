@@ -73,7 +73,9 @@ impl Postgres {
         };
         postgres.state.send_replace(State::Up(Arc::new(pool)));
         metrics::gauge!("kodiak_database_up").set(1.0);
-        Ok(Arc::new(postgres))
+        let postgres = Arc::new(postgres);
+        super::PAUSE.register(&postgres);
+        Ok(postgres)
     }
 
     /// A connection that has just responded to a ping.
@@ -121,6 +123,14 @@ impl Postgres {
 
     pub(super) fn is_up(&self) -> bool {
         matches!(*self.state.borrow(), State::Up(_))
+    }
+
+    /// Whether no caller has a connection.
+    pub(super) fn is_idle(&self) -> bool {
+        match &*self.state.borrow() {
+            State::Up(pool) => pool.connections.num_idle() >= pool.connections.size() as usize,
+            State::Down(_) | State::Closed => true,
+        }
     }
 
     pub(super) fn reconnects(&self) -> u64 {

@@ -65,6 +65,7 @@ const TITLES: &[(&str, Text)] = &[
     ("recovery-kit", t("A recovery kit is needed")),
     ("replication-unconfirmed", t("A replication is unconfirmed")),
     ("settings-not-applied", t("Settings not applied")),
+    ("maintenance", t("A machine is in maintenance")),
     ("restart-needed", t("A node needs a restart")),
     ("apply-failing", t("The file of buckets and users is not applied")),
     ("apply-outdated", t("A node has an outdated file of buckets and users")),

@@ -4,6 +4,7 @@ mod convert;
 mod init;
 mod join;
 mod machine;
+mod restart;
 mod start;
 
 use anyhow::Result;
@@ -11,8 +12,10 @@ use clap::Subcommand;
 use kodiak_node::command::cluster::{
     class, dispersion, policy, power, rebalance, replicas, seconds, status, token, undo, watch,
 };
+use kodiak_node::command::maintenance::Shutdown;
 
 use crate::invocation::Invocation;
+use crate::prompt::Confirmation;
 pub use join::mark_rejected_join;
 use machine::MachineArguments;
 
@@ -48,6 +51,10 @@ pub enum ClusterCommand {
     Dispersion(Invocation<dispersion::DispersionReport>),
     Status(Invocation<status::Status>),
     Watch(Invocation<watch::Watch>),
+    /// Restart every node in turn, for a new version or setting, and stop at the first problem.
+    #[command(after_help = restart::EXAMPLES)]
+    Restart(restart::Restart),
+    Shutdown(Invocation<Shutdown>),
 }
 
 /// See `kodiak cluster policy --help`.
@@ -87,5 +94,14 @@ pub fn run(command: ClusterCommand) -> Result<()> {
         ClusterCommand::SetReplicas(command) => command.run(),
         ClusterCommand::Undo(command) => command.run(),
         ClusterCommand::Watch(command) => command.run(),
+        ClusterCommand::Restart(arguments) => restart::run(arguments),
+        ClusterCommand::Shutdown(command) => shut_down(command),
     }
+}
+
+fn shut_down(mut command: Invocation<Shutdown>) -> Result<()> {
+    let warning = "This shuts down every server, and stops Kodiak on every machine. Each must be started again by hand.";
+    Confirmation::given(command.parameter("yes").is_some()).ask(warning)?;
+    command.set_parameter("yes", true.into());
+    command.run()
 }

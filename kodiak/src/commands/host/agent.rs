@@ -99,8 +99,11 @@ async fn serve_until_signal(data: &Path, settings: HostSettings, client: HostCli
     let (mut running, mut gateway) = (tokio::spawn(agent.clone().run(stopped)), client.gateway());
     systemd::notify_ready();
     tracing::info!(host = client.name(), "serving");
-    loop {
+    let mut cloud_shutdown = std::pin::pin!(agent.follow_cloud_shutdown());
+    let mut is_cloud_down = false;
+    while !is_cloud_down {
         tokio::select! {
+            () = &mut cloud_shutdown => is_cloud_down = true,
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
             ended = &mut running => bail!("the agent stopped unexpectedly: {ended:?}"),
@@ -117,7 +120,11 @@ async fn serve_until_signal(data: &Path, settings: HostSettings, client: HostCli
     }
     tracing::info!("stopping");
     stop.send_replace(true);
-    running.await.context("the agent failed")
+    running.await.context("the agent failed")?;
+    if is_cloud_down {
+        agent.host().stop().await.context("cannot stop libvirt and OVN")?;
+    }
+    Ok(())
 }
 
 /// Registers the host with the network before its first guest. A machine that lacks a program must not attract servers.

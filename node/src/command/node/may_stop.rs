@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args;
+use serde::Serialize;
 
 use crate::command::cluster::watch::parse_timeout;
 use crate::command::context::own_node;
@@ -14,14 +15,18 @@ use crate::config::layers::salvage;
 use crate::config::settings::Settings;
 use crate::health::gather;
 use crate::health::stop::{StopVerdict, may_stop_with_servers};
+use crate::maintenance::{Duties, NodeStatus, Question};
+use crate::operator::Operator;
 use crate::output::redirect::pause;
 use crate::output::{complain, say};
+use crate::report::Phase;
 
 const EXAMPLES: &str = "Examples:
   kodiak node may-stop n2
   kodiak node may-stop --wait 10m && systemctl restart kodiak
 
-The answer reserves nothing, so ask for one node at a time.
+The answer reserves nothing, so ask for one node at a time. A yes names what would pause or fail over. A node in
+maintenance may stop only once it serves none of that.
 
 Exit codes:
   0  the node may stop
@@ -60,11 +65,25 @@ impl Command for MayStop {
         let wait = self.wait.filter(|_| settings.cluster.folder.is_some()).unwrap_or_default();
         let begun = Instant::now();
         let mut shown = Vec::new();
-        let verdict = loop {
+        let (verdict, serves) = loop {
             let asked = Instant::now();
-            let verdict = assess(context.folder(), &settings, name)?;
+            let mut verdict = assess(context.folder(), &settings, name)?;
+            let status = maintenance_status(&settings, name);
+            if let Some(status) =
+                status.as_ref().filter(|it| it.maintenance.is_away() && !it.serves.list().is_empty())
+            {
+                verdict.may_stop = false;
+                verdict.reasons.push(format!(
+                    "It is {}, but still serves {}.",
+                    Phase::Maintenance,
+                    status.serves
+                ));
+            }
             if verdict.may_stop || begun.elapsed() >= wait {
-                break verdict;
+                break (
+                    verdict,
+                    status.map(|status| status.serves).filter(|serves| !serves.list().is_empty()),
+                );
             }
             if verdict.reasons != shown {
                 complain(format_args!("Waiting:{}", list(&verdict)));
@@ -79,8 +98,28 @@ impl Command for MayStop {
         } else {
             say!("Node {name} may not stop:{}", list(&verdict));
         }
-        Outcome::with_code(if verdict.may_stop { 0 } else { 2 }, verdict)
+        if let Some(serves) = serves.as_ref().filter(|_| verdict.may_stop) {
+            complain(format_args!(
+                "It serves {serves}. To avoid a pause, first run: kodiak maintenance start {name}"
+            ));
+        }
+        Outcome::with_code(if verdict.may_stop { 0 } else { 2 }, Answer { verdict, serves })
     }
+}
+
+#[derive(Serialize)]
+struct Answer {
+    #[serde(flatten)]
+    verdict: StopVerdict,
+    /// What would pause or fail over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    serves: Option<Duties>,
+}
+
+/// `None` for a standalone node, and for a member that does not say.
+fn maintenance_status(settings: &Settings, name: &str) -> Option<NodeStatus> {
+    let operator = Operator::at(settings.cluster.folder.as_deref()?, &settings.cluster, None).ok()?;
+    operator.query(operator.map().member(name)?, Question::Status.query())
 }
 
 /// Warns if the cluster cannot spare the member in `folder`. Stopping a standalone node is an obvious outage.

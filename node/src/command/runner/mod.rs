@@ -29,6 +29,7 @@ use crate::config::endpoints::Endpoints;
 use crate::config::settings::Settings;
 use crate::finding::{Code, Finding};
 use crate::local::Greeting;
+use crate::maintenance::Maintenance;
 use crate::output::redirect::{self, Caller, Event};
 use crate::output::{complain, with_causes};
 use crate::shared_settings::SharedSettings;
@@ -60,6 +61,7 @@ pub struct Runner {
     shared_settings: Weak<SharedSettings>,
     cluster: Option<(Weak<Membership>, Arc<TlsPeers>)>,
     front: OnceLock<Weak<S3Front>>,
+    maintenance: OnceLock<Weak<Maintenance>>,
     control_plane: Mutex<Option<ControlPlane>>,
     endpoints: Mutex<Option<Endpoints>>,
     state: Mutex<State>,
@@ -101,6 +103,7 @@ impl Runner {
             shared_settings: Arc::downgrade(shared_settings),
             cluster: cluster.map(|(membership, peers)| (Arc::downgrade(&membership), peers)),
             front: OnceLock::new(),
+            maintenance: OnceLock::new(),
             control_plane: Mutex::default(),
             endpoints: Mutex::default(),
             state: Mutex::default(),
@@ -114,6 +117,14 @@ impl Runner {
     pub fn connect(self: &Arc<Self>, front: &Arc<S3Front>) {
         self.front.get_or_init(|| Arc::downgrade(front));
         self.runtime.spawn(self.clone().follow_keys());
+    }
+
+    pub(crate) fn set_maintenance(&self, maintenance: &Arc<Maintenance>) {
+        self.maintenance.get_or_init(|| Arc::downgrade(maintenance));
+    }
+
+    pub(super) fn maintenance(&self) -> Result<Arc<Maintenance>> {
+        self.maintenance.get().and_then(Weak::upgrade).context("the node is starting or stopping. Try again")
     }
 
     /// Called when the control plane has started.
@@ -166,7 +177,9 @@ impl Runner {
     /// Starts a command here, or on the member that it names.
     pub(crate) fn start(self: &Arc<Self>, command: Prepared, caller: Caller) -> Events {
         let (listener, events) = Events::channel();
-        let started = match command.node().filter(|node| *node != self.node).map(str::to_owned) {
+        let is_member = |name: &&str| self.members().iter().any(|member| member.name == *name);
+        let node = command.node().or(command.own_machine.as_deref().filter(is_member));
+        let started = match node.filter(|node| *node != self.node).map(str::to_owned) {
             Some(node) => self.forward(&node, command.request, caller, listener.clone()),
             None => self.start_here(command, caller, listener.clone()),
         };

@@ -59,7 +59,7 @@ pub(super) struct Exchange {
 }
 
 impl Runner {
-    fn members(&self) -> Vec<Member> {
+    pub(super) fn members(&self) -> Vec<Member> {
         let membership = self.cluster.as_ref().and_then(|(membership, _)| membership.upgrade());
         membership.map(|membership| membership.map().members.clone()).unwrap_or_default()
     }

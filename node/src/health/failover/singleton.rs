@@ -18,6 +18,7 @@ struct Candidate<'a> {
     node: &'a str,
     is_active: bool,
     obstacle: Option<&'a str>,
+    is_in_maintenance: bool,
 }
 
 /// The words and codes of one part.
@@ -38,7 +39,8 @@ pub(super) fn routers(reports: &Reports<'_>) -> Option<Part<Roles>> {
         // Routers without the LAN serve no floating IP.
         let lacks_lan = range.is_some() && state.lan.is_none();
         let obstacle = if lacks_lan { Some(no_lan.as_str()) } else { state.obstacle.as_deref() };
-        Candidate { node, is_active: state.is_active && !lacks_lan, obstacle }
+        // Such a node still takes the routers over if no other one does.
+        Candidate { node, is_active: state.is_active && !lacks_lan, obstacle, is_in_maintenance: false }
     });
     let cure = if states().any(|(_, state)| state.has_failover) {
         "Add a machine with `kodiak setup`, or start one that is down"
@@ -56,6 +58,7 @@ pub(super) fn address(reports: &Reports<'_>) -> Option<Part<Roles>> {
         node,
         is_active: state.is_holder,
         obstacle: state.obstacle.as_deref(),
+        is_in_maintenance: reports[node].maintenance.is_away(),
     });
     let cure = "Add a machine with `kodiak setup`, or start one that is down";
     let subject = Subject { name: format!("the address {ip}"), down: Code::ADDRESS_DOWN, cure };
@@ -74,7 +77,9 @@ fn assess(Subject { name, down, cure }: &Subject, candidates: &[Candidate<'_>]) 
     let spare = if active.is_some() { standbys.len() } else { 0 };
     let mut verdict =
         Verdict { without_outage: Some(Margin { disks: usize::MAX, nodes: spare }), ..Verdict::default() };
-    for Candidate { node, obstacle, .. } in candidates.iter().filter(|it| !it.is_active) {
+    for Candidate { node, obstacle, .. } in
+        candidates.iter().filter(|it| !it.is_active && !it.is_in_maintenance)
+    {
         let message = obstacle.map(|it| format!("Node {node} cannot take over {name}: {}.", printable(it)));
         verdict
             .findings

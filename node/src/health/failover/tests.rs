@@ -118,7 +118,13 @@ fn routers_need_the_lan_that_another_node_has() {
     let routers = |is_active, has_lan: bool| {
         let lan = has_lan.then(|| "10.0.0.200-10.0.0.209".to_owned());
         Report {
-            routers: Some(RouterState { has_failover: true, is_active, lan, obstacle: None }),
+            routers: Some(RouterState {
+                has_failover: true,
+                is_active,
+                is_rebuilding: false,
+                lan,
+                obstacle: None,
+            }),
             ..Report::default()
         }
     };
