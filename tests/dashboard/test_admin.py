@@ -228,6 +228,7 @@ def test_only_cloud_administrators_use_the_admin_api(cloud):
             ("GET", "hosts/none/drain", 404),
             ("POST", "commands/node/drain", 400),
             ("GET", "commands/config/history", 200),
+            ("GET", "commands/maintenance/status", 200),
             ("GET", "chunks", 200),
             ("GET", "nodes/local/usage", 200),
             ("GET", "nodes/none/usage", 404),

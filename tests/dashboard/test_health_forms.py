@@ -20,6 +20,8 @@ FORMS = {
     "replace_disk?node=n2&device=d1": {"name": "d1"},
     "remove_disk?node=n2&device=d1": {"name": "d1"},
     "drain_node?node=n2": NO_FIELDS,
+    "start_maintenance?node=n2": NO_FIELDS,
+    "end_maintenance?node=n2": NO_FIELDS,
     "set_settings": {"toml": "log.level = 'debug'"},
     "edit_setting?id=log.level": {"value": "debug"},
     "unset_setting?id=log.level": {"keys": "log.level"},

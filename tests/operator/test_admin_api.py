@@ -11,6 +11,7 @@ from framework import Api, Laptop, Sandbox, run
 
 #: The commands that a read-only key may run with only their required parameters.
 READING = {
+    "maintenance/status",
     "admin/commands",
     "admin/list",
     "bucket/quota",

@@ -94,7 +94,8 @@ class Traffic:
             verify=str(client.authority),
             config=Config(proxies={}, retries={"total_max_attempts": 1}),
         )
-        self._s3.create_bucket(Bucket="traffic")
+        if not self._s3.list_buckets()["Buckets"]:
+            self._s3.create_bucket(Bucket="traffic")
         clients = {"s3": self._use_s3, "api": self._use_api}
         self._threads = [threading.Thread(target=self._repeat, args=it) for it in clients.items()]
 

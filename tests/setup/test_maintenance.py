@@ -170,7 +170,8 @@ def test_machines_that_shut_down_together_move_nothing(cloud):
 def test_a_shutdown_of_the_cloud_stops_everything_without_a_failover(cloud):
     cloud.wait_until_all_is_home()
     wait_until_protected(cloud.machines[0])
-    promotions = [it.path(DATA / "database/log/patroni.log").read_text().count("promoted self") for it in cloud.machines]
+    log = DATA / "database/log/patroni.log"
+    promotions = [it.path(log).read_text().count("promoted self") for it in cloud.machines]
     assert "add --yes" in cloud.run("cluster", "shutdown", status=1)
     for machine in cloud.machines:
         machine.hold_service("kodiak")
@@ -180,8 +181,8 @@ def test_a_shutdown_of_the_cloud_stops_everything_without_a_failover(cloud):
     for machine, before in zip(cloud.machines, promotions, strict=True):
         daemons = "postgres|patroni|etcd|ovn-|ovs|libvirtd|qemu"
         assert machine.run("pgrep", "-l", "-r", "R,S,D", daemons, check=False).stdout == ""
-        wait_until("the node exits", lambda it=machine: not it.run("pgrep", "-f", "^[^ ]*kodiak up", check=False).stdout)
-        assert machine.path(DATA / "database/log/patroni.log").read_text().count("promoted self") == before
+        wait_until("its exit", lambda it=machine: not it.run("pgrep", "-f", "^[^ ]*kodiak up", check=False).stdout)
+        assert machine.path(log).read_text().count("promoted self") == before
     for machine in cloud.machines:
         machine.run("sync", user="root")
         machine.power_off()

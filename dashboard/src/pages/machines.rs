@@ -1,6 +1,7 @@
 //! Machines: the nodes of the admin API and the hosts of the compute API, joined by name.
 
 mod list;
+pub mod maintenance;
 mod outage;
 mod page;
 

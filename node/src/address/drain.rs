@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Time for a client that has just connected to send its first request.
-const HANDSHAKES: Duration = Duration::from_millis(700);
+const HANDSHAKES: Duration = Duration::from_millis(1500);
 /// How long new connections wait for the requests in progress. Linux sends a SYN again after one and three seconds.
 const SHORT_REQUESTS: Duration = Duration::from_millis(1300);
 /// A stopping node has given the shared address up, so a transfer there would stall for the whole drain time.

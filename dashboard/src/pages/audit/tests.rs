@@ -163,6 +163,7 @@ fn every_command_has_a_sentence() {
         "node/src/command/bucket.rs",
         "node/src/command/host.rs",
         "node/src/command/identity.rs",
+        "node/src/command/maintenance.rs",
         "node/src/command/queue.rs",
         "node/src/command/user.rs",
         "node/src/local_server.rs",

@@ -169,6 +169,13 @@ pub const DEMOTE: Verb =
 pub const APPLY: Verb = verb(t("{user} applied {thing}"), t("{user} tried to apply {thing}"));
 pub const PREVIEW: Verb = verb(t("{user} previewed {thing}"), t("{user} tried to preview {thing}"));
 pub const DRAIN: Verb = verb(t("{user} drained {thing}"), t("{user} tried to drain {thing}"));
+pub const START_MAINTENANCE: Verb = verb(
+    t("{user} started the maintenance of {thing}"),
+    t("{user} tried to start the maintenance of {thing}"),
+);
+pub const END_MAINTENANCE: Verb =
+    verb(t("{user} ended the maintenance of {thing}"), t("{user} tried to end the maintenance of {thing}"));
+pub const RESTART: Verb = verb(t("{user} restarted {thing}"), t("{user} tried to restart {thing}"));
 pub const BEGIN_DRAIN: Verb =
     verb(t("{user} began to drain {thing}"), t("{user} tried to begin to drain {thing}"));
 pub const REPLACE: Verb = verb(t("{user} replaced {thing}"), t("{user} tried to replace {thing}"));

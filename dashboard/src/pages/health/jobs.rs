@@ -7,6 +7,7 @@ use crate::api::Service;
 use crate::context::Context;
 use crate::error::Result;
 use crate::i18n::t;
+use crate::pages::machines::maintenance::{end_maintenance, start_maintenance};
 use crate::resource::{Kind, action};
 use crate::status::Status;
 use crate::ui::{Cell, Form, Row, Table};
@@ -24,6 +25,8 @@ pub static OPERATIONS: Kind = Kind {
         action!(replace_disk, t("Replace")),
         action!(remove_disk, t("Remove")),
         action!(drain_node, t("Drain data")),
+        action!(start_maintenance, t("Start maintenance")),
+        action!(end_maintenance, t("End maintenance")),
         action!(set_settings, t("Change settings")),
         action!(edit_setting, t("Edit")),
         action!(unset_setting, t("Unset")),

@@ -4,7 +4,7 @@ use futures_util::future::OptionFuture;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::{Fleet, Machine, host_usage, outage};
+use super::{Fleet, Machine, host_usage, maintenance, outage};
 use crate::api::Service::Admin;
 use crate::api::encode;
 use crate::context::Context;
@@ -57,10 +57,18 @@ pub async fn page(cx: Context) -> Result<Page> {
     page.crumbs = vec![Link::new(t("Machines"), "/machines")];
     page.status = Some(machine.status());
     page.shortcuts = actions(machine);
+    let has_maintenance = !machine.is_down() && fleet.assessment.machines.len() > 1;
+    if has_maintenance {
+        let button = |action| OPERATIONS.button(action, &[("node", &machine.name)]);
+        page.shortcuts.extend(["start_maintenance", "end_maintenance"].map(button));
+    }
     page.blocks = match machine.is_down() {
         true => outage::losses(machine),
         false => vec![Html::of(&summary(machine, latest))],
     };
+    if has_maintenance && machine.node.is_some() {
+        page.blocks.extend(maintenance::card(&cx, &machine.name).await);
+    }
     page.blocks.extend(drain.transpose()?.flatten());
     page.blocks.extend(servers);
     page.blocks.extend(hosts_error.map(|error| Html::of(&Facts::failed(t("Servers"), &error))));
