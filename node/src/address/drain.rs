@@ -5,30 +5,21 @@
 
 use std::io;
 use std::net::TcpListener;
+use std::os::fd::AsRawFd;
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use socket2::{SockFilter, SockRef};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Time for a client that has just connected to send its first request.
-const HANDSHAKES: Duration = Duration::from_millis(1500);
+const HANDSHAKES: Duration = Duration::from_secs(1);
 /// How long new connections wait for the requests in progress. Linux sends a SYN again after one and three seconds.
 const SHORT_REQUESTS: Duration = Duration::from_millis(1300);
 /// A stopping node has given the shared address up, so a transfer there would stall for the whole drain time.
 const AFTER_STOP: Duration = Duration::from_secs(2);
-
-/// Classic BPF over a TCP header. It drops a segment that has SYN without ACK.
-const DROP_SYN: [SockFilter; 5] = [
-    SockFilter::new(0x30, 0, 0, 13),       // Load the flags.
-    SockFilter::new(0x54, 0, 0, 0x12),     // Keep SYN and ACK.
-    SockFilter::new(0x15, 0, 1, 0x02),     // Is it SYN alone?
-    SockFilter::new(0x06, 0, 0, 0),        // Then drop it.
-    SockFilter::new(0x06, 0, 0, u32::MAX), // Otherwise accept it.
-];
 
 /// A process has one shared address.
 pub(super) static DRAIN: LazyLock<Drain> = LazyLock::new(Drain::default);
@@ -60,21 +51,39 @@ impl Drop for Closed<'_> {
     }
 }
 
+/// Makes a listening socket ignore every SYN, by demanding a TTL that ordinary clients do not send.
+///
+/// A socket filter would say that more directly, but some kernels refuse one on TCP without `CAP_NET_ADMIN`.
 struct Filter<'a>(&'a TcpListener);
 
 impl Filter<'_> {
     fn attach(socket: &TcpListener) -> Filter<'_> {
-        if let Err(error) = SockRef::from(socket).attach_filter(&DROP_SYN) {
-            tracing::warn!(%error, "cannot hold off new connections to the shared address");
-        }
+        set_min_ttl(socket, u8::MAX.into());
         Filter(socket)
     }
 }
 
 impl Drop for Filter<'_> {
     fn drop(&mut self) {
-        // This fails only if no filter is attached.
-        let _ = SockRef::from(self.0).detach_filter();
+        set_min_ttl(self.0, 0);
+    }
+}
+
+#[expect(unsafe_code, reason = "rustix has no IP_MINTTL")]
+fn set_min_ttl(socket: &TcpListener, ttl: libc::c_int) {
+    let length = size_of_val(&ttl) as libc::socklen_t;
+    // SAFETY: The call only reads `length` bytes of `ttl`, and the socket is open.
+    let status = unsafe {
+        libc::setsockopt(
+            socket.as_raw_fd(),
+            libc::IPPROTO_IP,
+            libc::IP_MINTTL,
+            (&raw const ttl).cast(),
+            length,
+        )
+    };
+    if status != 0 {
+        tracing::warn!(error = %io::Error::last_os_error(), ttl, "cannot set the shared address's minimum TTL");
     }
 }
 
