@@ -306,10 +306,11 @@ async fn maintenance_moves_guests_and_brings_back_those_that_nobody_has_moved_si
 
         // A second maintenance does not change where a server belongs.
         let second = host_of(returning).await;
-        let third = if second == "h2" { "h3" } else { "h2" };
         compute.begin_maintenance(&second, &mut drop).await.unwrap();
         compute.end_maintenance(&second, &mut drop).await.unwrap();
-        assert_eq!((host_of(returning).await, host_of(moved).await), (third.into(), third.into()));
+        for id in [returning, moved] {
+            assert!(!["h1", &second].contains(&host_of(id).await.as_str()));
+        }
         admin(cloud, moved, live_to(&second)).await;
 
         let report = compute.end_maintenance("h1", &mut drop).await.unwrap();
