@@ -95,8 +95,9 @@ def test_maintenance_moves_everything_outlasts_a_reboot_and_brings_the_guests_ba
         assert cloud.nodes()["n1"]["serves"] == NOTHING and not first.holds("10.93.0.240")
         hosts = cloud.servers.hosts()
         assert hosts.keys() == cloud.homes.keys() and "n1" not in hosts.values() and cloud.volume_hosts() == hosts
-        report = status(second)
-        assert messages(report, "maintenance") and not messages(report, "standby-unready"), report["findings"]
+        # The former primary takes a moment to follow the new one.
+        wait_until("every standby is ready", lambda: not messages(status(second), "standby-unready"), interval=1)
+        assert messages(status(second), "maintenance")
         assert "cannot spare n2 too" in cloud.run("maintenance", "start", "n2", status=1)
 
         reboot(first)
