@@ -274,6 +274,10 @@ impl Hypervisor {
     /// The machine's resources. It does not start the host, and fails if the libvirtd of a running host is gone or hangs.
     pub async fn inventory(&self) -> Result<Inventory> {
         self.0.read_version().await?;
+        if !self.0.is_real() {
+            // The test driver runs in this process and cannot hang, so it gets no probe.
+            self.0.connect_if_running().await?;
+        }
         self.describe_machine().await
     }
 

@@ -120,10 +120,10 @@ impl Maintenance {
         let MaintenanceState { phase, remaining, .. } = self.state();
         let end = format!("`kodiak maintenance end {name}`");
         let message = match (phase, remaining.first()) {
-            (Some(Phase::Maintenance), _) => format!("Node {name} is in maintenance. End that with {end}."),
-            (Some(phase), _) => format!("Node {name} is {phase}."),
+            (Some(Phase::Maintenance), _) => format!("it is in maintenance. End that with {end}"),
+            (Some(phase), _) => format!("it is {phase}"),
             (None, Some(first)) => {
-                format!("Not every server has returned to {name}. {first} Try again with {end}.")
+                format!("not every server has returned. {first} Try again with {end}")
             }
             (None, None) => return None,
         };

@@ -121,12 +121,8 @@ impl Environment<'_> {
         let verifier = external.or(identity.as_ref().map(identity::Serving::verifier));
         let verifier = verifier.context("the services require [identity] or [proxy.keystone]")?;
         let Backend::Full(control) = backend else {
-            return Ok(Services {
-                verifier,
-                maintained: Default::default(),
-                identity,
-                tasks: JoinSet::new(),
-            });
+            let maintained = maintenance::Services::default();
+            return Ok(Services { verifier, maintained, identity, tasks: JoinSet::new() });
         };
         let insiders = Insiders::new(verifier.clone());
         let admin_project = identity.as_ref().and_then(|identity| identity.admin_project.clone());
