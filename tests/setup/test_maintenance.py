@@ -137,6 +137,25 @@ def test_all_machines_reboot_in_turn_and_no_request_fails(cloud):
     assert set(cloud.actions()) == {("create", None), ("live-migration", None)}
 
 
+def test_a_drained_host_stays_disabled_after_a_reboot(cloud):
+    def state():
+        services = cloud.servers.call("GET", "/os-services?host=n3&binary=nova-compute")["services"]
+        return services[0]["status"]
+
+    cloud.wait_until_all_is_home()
+    [name] = [name for name, host in cloud.homes.items() if host == "n3"]
+    cloud.run("host", "drain", "n3")
+    reboot(cloud.machines[2])
+    wait_until_protected(cloud.machines[0])
+    wait_until("n3 is in service", lambda: cloud.nodes()["n3"]["phase"] is None, FAILOVER, interval=1)
+    assert state() == "disabled"
+
+    cloud.run("maintenance", "end", "n3")
+    assert state() == "enabled"
+    move = {"os-migrateLive": {"host": "n3", "block_migration": "auto"}}
+    cloud.servers.call("POST", f"/servers/{cloud.servers.all()[name]['id']}/action", **move)
+
+
 def test_a_rolling_restart_fails_no_request_and_stops_at_a_wrong_setting(cloud):
     cloud.wait_until_all_is_home()
     before = cloud.nodes()

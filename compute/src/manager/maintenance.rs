@@ -62,25 +62,33 @@ impl Compute {
         Box::pin(drain::for_maintenance(self, host, Goal::MoveGuests, progress))
     }
 
-    /// Enables a host that maintenance or a drain has disabled, and brings back the guests that maintenance has moved.
+    /// Enables a host that maintenance has disabled, and brings back the guests that maintenance has moved.
     pub fn end_maintenance<'a>(
         &'a self,
         host: &'a str,
         progress: Progress<'a>,
     ) -> BoxFuture<'a, Result<DrainReport>> {
         Box::pin(async move {
-            let mut db = self.db.write().await?;
-            let state = store::hosts::state(&mut db, host).await?;
-            let mut service = state.ok_or_else(|| Error::not_found("host", host))?.service;
-            if matches!(service.disabled_reason.as_deref(), Some(MAINTENANCE | DRAINED)) {
-                service.disabled = false;
-                service.disabled_reason = None;
-                service.update(&mut db).await?;
-            }
-            db.commit().await?;
-
+            self.enable_if_disabled_for(host, MAINTENANCE).await?;
             drain::for_maintenance(self, host, Goal::BringBack, progress).await
         })
+    }
+
+    /// Enables a host that a drain has disabled. Only an operator may decide that, so a reboot must not call this.
+    pub async fn end_drain(&self, host: &str) -> Result<()> {
+        self.enable_if_disabled_for(host, DRAINED).await
+    }
+
+    async fn enable_if_disabled_for(&self, host: &str, reason: &str) -> Result<()> {
+        let mut db = self.db.write().await?;
+        let state = store::hosts::state(&mut db, host).await?;
+        let mut service = state.ok_or_else(|| Error::not_found("host", host))?.service;
+        if service.disabled_reason.as_deref() == Some(reason) {
+            service.disabled = false;
+            service.disabled_reason = None;
+            service.update(&mut db).await?;
+        }
+        Ok(db.commit().await?)
     }
 
     /// Whether the scheduler can use a host, apart from an operator's decision to disable it.

@@ -325,6 +325,23 @@ async fn maintenance_moves_guests_and_brings_back_those_that_nobody_has_moved_si
 }
 
 #[tokio::test]
+async fn a_drained_host_stays_disabled_through_the_maintenance_of_a_reboot() {
+    on_hosts(&["h1"], async |cloud| {
+        let compute = &cloud.compute;
+        let status = async || cloud.list(ADMIN, "/v2.1/os-services?host=h1").await[0]["status"].clone();
+        drain_host(&compute.db, &compute.queue, "h1", &DrainOptions::default(), &mut drop).await.unwrap();
+
+        compute.begin_maintenance("h1", &mut drop).await.unwrap();
+        compute.end_maintenance("h1", &mut drop).await.unwrap();
+        assert_eq!(status().await, "disabled");
+
+        compute.end_drain("h1").await.unwrap();
+        assert_eq!(status().await, "enabled");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_move_that_cannot_be_honoured_is_refused_and_changes_nothing() {
     on_hosts(&["h1"], async |cloud| {
         let id = cloud.boot_on("h1", json!({})).await;

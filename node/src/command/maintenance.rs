@@ -154,6 +154,7 @@ impl Command for End {
                 Machine::ThisNode(maintenance) => maintenance.end(&mut tell).await,
                 Machine::JoinedHost(compute) => {
                     ensure!(compute.is_host_up(&name).await?, "host {name} is down. Start it first");
+                    compute.end_drain(&name).await?;
                     let mut progress = |event| tell(printable(&format!("Server {event}")));
                     Ok(describe_remaining(&compute.end_maintenance(&name, &mut progress).await?))
                 }

@@ -13,6 +13,13 @@ use crate::text::printable;
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_secs(5);
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EndedBy {
+    Operator,
+    /// A host that the operator has drained stays disabled.
+    Restart,
+}
+
 impl Maintenance {
     /// Returns a sentence for each server that has not returned.
     pub async fn end(&self, progress: Progress<'_>) -> Result<Vec<String>> {
@@ -22,7 +29,7 @@ impl Maintenance {
                 self.record(Some(UNTIL_RESTART))?;
             }
             self.set_phase(Some(Phase::Ending));
-            self.bring_back(progress).await
+            self.bring_back(EndedBy::Operator, progress).await
         })
         .await
     }
@@ -33,7 +40,7 @@ impl Maintenance {
             return;
         }
         let keep_trying = async {
-            while let Err(error) = self.bring_back(&mut drop).await {
+            while let Err(error) = self.bring_back(EndedBy::Restart, &mut drop).await {
                 tracing::warn!("failed to end the maintenance; will retry: {error:#}");
                 sleep(RETRY).await;
             }
@@ -42,7 +49,7 @@ impl Maintenance {
         let _ = self.exclusively(keep_trying).await;
     }
 
-    async fn bring_back(&self, progress: Progress<'_>) -> Result<Vec<String>> {
+    async fn bring_back(&self, ended_by: EndedBy, progress: Progress<'_>) -> Result<Vec<String>> {
         self.parts.address.come_back();
         let services = self.until_ready(progress).await?;
         if let Some(volumes) = &services.volumes {
@@ -50,7 +57,10 @@ impl Maintenance {
         }
 
         let mut remaining = Vec::new();
-        if let Some((compute, host)) = services.compute.as_ref().and_then(|it| Some((it, it.own_host()?))) {
+        if let Some((compute, host)) = services.hypervisor() {
+            if ended_by == EndedBy::Operator {
+                compute.end_drain(host).await?;
+            }
             let mut tell = |event| self.step(progress, printable(&format!("Server {event}")));
             remaining = describe_remaining(&compute.end_maintenance(host, &mut tell).await?);
         }
@@ -86,8 +96,8 @@ impl Maintenance {
             return Some(reason);
         }
         let Ok(services) = self.services() else { return Some("the control plane is not running".into()) };
-        let compute = services.compute?;
-        let is_up = compute.is_host_up(compute.own_host()?).await;
+        let (compute, host) = services.hypervisor()?;
+        let is_up = compute.is_host_up(host).await;
         (!matches!(is_up, Ok(true))).then(|| "the hypervisor is not up".into())
     }
 }

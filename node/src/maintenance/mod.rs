@@ -56,6 +56,14 @@ pub(crate) struct Services {
     pub host: Option<kodiak_host::Host>,
 }
 
+impl Services {
+    /// Compute, and the name of this node's host in it. `None` for a node that runs no guests.
+    fn hypervisor(&self) -> Option<(&Compute, &str)> {
+        let compute = self.compute.as_ref()?;
+        Some((compute, compute.own_host()?))
+    }
+}
+
 /// The parts of the node that maintenance works on.
 pub(crate) struct Parts {
     pub settings: Settings,

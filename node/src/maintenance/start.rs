@@ -108,8 +108,7 @@ impl Maintenance {
     }
 
     async fn move_guests(&self, services: &Services, progress: Progress<'_>) -> Result<Vec<String>> {
-        let Some((compute, host)) = services.compute.as_ref().and_then(|it| Some((it, it.own_host()?)))
-        else {
+        let Some((compute, host)) = services.hypervisor() else {
             return Ok(Vec::new());
         };
         let mut tell = |event| self.step(progress, printable(&format!("Server {event}")));

@@ -112,7 +112,7 @@ impl Maintenance {
 
     async fn count(&self) -> Result<(usize, usize)> {
         let services = self.services()?;
-        let servers = match services.compute.as_ref().and_then(|it| Some((it, it.own_host()?))) {
+        let servers = match services.hypervisor() {
             Some((compute, host)) => compute.count_guests(host).await?,
             None => 0,
         };
