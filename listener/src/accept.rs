@@ -75,6 +75,7 @@ pub struct Listener {
     socket: TcpListener,
     transport: Transport,
     pinned: Option<PinnedTls>,
+    on_accept: fn(&TcpStream),
 }
 
 impl From<TcpListener> for Listener {
@@ -86,13 +87,19 @@ impl From<TcpListener> for Listener {
 impl Listener {
     /// Wraps a bound socket. Nothing is accepted before [`Listener::run`].
     pub fn new(socket: TcpListener, transport: Transport) -> Listener {
-        Listener { socket, transport, pinned: None }
+        Listener { socket, transport, pinned: None, on_accept: |_| () }
     }
 
     /// Also serves the clients that ask for the pinned certificate.
     #[must_use]
     pub fn with_pinned(self, pinned: PinnedTls) -> Listener {
         Listener { pinned: Some(pinned), ..self }
+    }
+
+    /// Calls `on_accept` before a connection is read, for example to reset an inherited socket option. It must not block.
+    #[must_use]
+    pub fn with_accept_hook(self, on_accept: fn(&TcpStream)) -> Listener {
+        Listener { on_accept, ..self }
     }
 
     /// The bound address, with the real port.
@@ -168,6 +175,7 @@ impl Listener {
             WhenFull::Refuse => None,
         };
         let (socket, address) = self.socket.accept().await?;
+        (self.on_accept)(&socket);
         Ok((socket, address, reserved.or_else(|| slots.clone().try_acquire_owned().ok())))
     }
 }

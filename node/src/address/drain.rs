@@ -10,6 +10,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -69,8 +70,13 @@ impl Drop for Filter<'_> {
     }
 }
 
+/// A connection whose handshake was in flight when the filter began has inherited it, and would never get its request.
+pub(super) fn lift_filter(connection: &TcpStream) {
+    set_min_ttl(connection, 0);
+}
+
 #[expect(unsafe_code, reason = "rustix has no IP_MINTTL")]
-fn set_min_ttl(socket: &TcpListener, ttl: libc::c_int) {
+fn set_min_ttl(socket: &impl AsRawFd, ttl: libc::c_int) {
     let length = size_of_val(&ttl) as libc::socklen_t;
     // SAFETY: The call only reads `length` bytes of `ttl`, and the socket is open.
     let status = unsafe {
@@ -165,7 +171,6 @@ mod tests {
     use futures_util::FutureExt;
     use kodiak_service::serve::{ServerSettings, run_on};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpStream;
     use tokio::sync::Semaphore;
 
     use super::*;
@@ -180,6 +185,31 @@ mod tests {
         let mut response = [0; 512];
         let length = stream.read(&mut response).await.unwrap();
         response[..length].starts_with(b"HTTP/1.1 200")
+    }
+
+    #[tokio::test]
+    async fn a_connection_that_has_inherited_the_filter_is_served() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let _filter = Filter::attach(&socket);
+        let listener = tokio::net::TcpListener::from_std(socket.try_clone().unwrap()).unwrap();
+        let listener = kodiak_listener::Listener::from(listener).with_accept_hook(lift_filter);
+        let (_stop, stopped) = watch::channel(false);
+        tokio::spawn(run_on(
+            listener,
+            Router::new().route("/", get(async || ())),
+            &ServerSettings::default(),
+            stopped,
+        ));
+
+        // Only the handshake passes the filter.
+        let client = tokio::net::TcpSocket::new_v4().unwrap();
+        rustix::net::sockopt::set_ip_ttl(&client, 255).unwrap();
+        let mut stream = client.connect(socket.local_addr().unwrap()).await.unwrap();
+        stream.set_ttl(64).unwrap();
+        stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
+
+        assert!(timeout(Duration::from_secs(30), is_ok(&mut stream)).await.unwrap());
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@ use kodiak_service::serve::{self, ServerSettings};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::watch;
 
-use super::drain::DRAIN;
+use super::drain::{DRAIN, lift_filter};
 use crate::config::settings::Settings;
 use crate::config::shared_address;
 
@@ -108,8 +108,10 @@ impl ClientListener {
         let own = server(self.own, stop.clone());
         let Some(shared) = self.shared else { return own };
 
-        let shared =
-            async move { DRAIN.serve(&shared.socket, stop, |stop| Ok(server(shared.open()?, stop))).await };
+        let shared = async move {
+            let start = |stop| Ok(server(shared.open()?.with_accept_hook(lift_filter), stop));
+            DRAIN.serve(&shared.socket, stop, start).await;
+        };
         join(own, shared).map(drop).boxed()
     }
 
