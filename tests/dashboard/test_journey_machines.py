@@ -7,7 +7,8 @@ from pathlib import Path
 
 from cloud import MARKUP, until
 from playwright.sync_api import expect
-from three_machines import MODEL
+from setup.site_machines import boot_cloud_member, wait_until_protected
+from three_machines import FAILOVER, MODEL
 
 LAPTOP = {"width": 1280, "height": 800}
 
@@ -96,6 +97,45 @@ def test_a_machine_died_so_what_is_down(three_machines, open_browser):
     ui.follow(victim)
     ui.main.get_by_role("link", name="Replace a dead machine").click()
     expect(ui.main.get_by_role("heading", name="Replace a dead machine")).to_be_in_viewport()
+
+
+def test_reboot_a_machine(three_machines, open_browser):
+    cloud = three_machines
+    name = cloud.status()["database"]["primary"]
+    cloud.launch("shop", name, highly_available=True)
+    ui = open_browser(cloud, viewport=LAPTOP).log_in(cloud.admin)
+    offered = ui.page.locator(".heading [data-form*=_maintenance]")
+    status = region(ui, "Maintenance").locator(".badge")
+
+    ui.section("Machines")
+    ui.follow(name)
+    expect(offered).to_have_text(["Start maintenance"])
+    ui.choose("Start maintenance")
+    assert ui.send(check="three-maintenance-form").ok
+    assert "live migration to" in ui.revealed("Output")
+    ui.close()
+    expect(status).to_have_text("In maintenance", timeout=FAILOVER * 1000)
+    expect(offered).to_have_text(["End maintenance"])
+    expect(region(ui, "Servers")).to_contain_text("This host has no servers.")
+    expect(fact(ui, "Roles")).not_to_contain_text("Database primary")
+    ui.check("three-maintenance")
+
+    machine = cloud.machines[name]
+    machine.power_off()
+    assert cloud.hosts()["shop"] != name
+    boot_cloud_member(machine)
+    wait_until_protected(machine)
+
+    ui.section("Machines")
+    ui.follow(name)
+    expect(status).to_have_text("In maintenance")
+    ui.choose("End maintenance")
+    assert ui.send().ok
+    ui.close()
+    expect(status).to_have_count(0, timeout=FAILOVER * 1000)
+    expect(offered).to_have_text(["Start maintenance"])
+    expect(rows(ui, "Servers").locator("td:first-child")).to_have_text(["shop"])
+    ui.check("three-maintenance-ended")
 
 
 def cpu(row):

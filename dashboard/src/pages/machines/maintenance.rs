@@ -3,11 +3,18 @@
 use serde::Deserialize;
 use serde_json::json;
 
+use super::Machine;
 use crate::commands;
 use crate::context::Context;
 use crate::error::Result;
 use crate::i18n::{Text, t};
-use crate::ui::{Badge, Cell, Facts, Form, Html, Tone};
+use crate::pages::health::OPERATIONS;
+use crate::pages::hosts::Host;
+use crate::ui::{Badge, Button, Cell, Facts, Form, Html, Tone};
+
+const START: &[&str] = &["start_maintenance"];
+const END: &[&str] = &["end_maintenance"];
+const BOTH: &[&str] = &["start_maintenance", "end_maintenance"];
 
 /// The result of `kodiak maintenance status`.
 #[derive(Deserialize)]
@@ -15,7 +22,7 @@ struct Cluster {
     nodes: Vec<Node>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Node {
     node: String,
     phase: Option<String>,
@@ -44,24 +51,45 @@ pub async fn end_maintenance(cx: Context) -> Result<Form> {
     Ok(running(&cx, form, title, "maintenance/end"))
 }
 
-/// `None` for a node that is in service, and has all its servers back.
-pub(super) async fn card(cx: &Context, name: &str) -> Option<Html> {
-    let title = t("Maintenance");
-    let cluster: Cluster = match commands::read(cx, "maintenance/status").await {
-        Ok(cluster) => cluster,
-        Err(error) => return Some(Html::of(&Facts::failed(title, &error))),
+/// The buttons that apply to a machine that is up, and the card if it is not simply in service.
+pub(super) async fn controls(cx: &Context, machine: &Machine) -> (Vec<Button>, Option<Html>) {
+    let (actions, card) = match &machine.node {
+        Some(_) => match commands::read::<Cluster>(cx, "maintenance/status").await {
+            Ok(Cluster { nodes }) => {
+                let node = nodes.into_iter().find(|it| it.node == machine.name).unwrap_or_default();
+                (node.actions(), node.card())
+            }
+            Err(error) => (BOTH, Some(Html::of(&Facts::failed(t("Maintenance"), &error)))),
+        },
+        // A joined host has no phase. Maintenance only disables it.
+        None if machine.host.as_ref().is_some_and(Host::is_disabled) => (BOTH, None),
+        None => (START, None),
     };
-    let node = cluster.nodes.into_iter().find(|it| it.node == name)?;
+    let button = |action: &&str| OPERATIONS.button(action, &[("node", &machine.name)]);
+    (actions.iter().map(button).collect(), card)
+}
 
-    let status = match (node.phase.as_deref(), &node.step) {
-        (None, _) if node.remaining.is_empty() => return None,
-        (Some("maintenance") | None, None) if !node.remaining.is_empty() => {
-            Badge::new(t("Incomplete"), Tone::Bad)
+impl Node {
+    /// An incomplete start or end can be repeated.
+    fn actions(&self) -> &'static [&'static str] {
+        match self.phase {
+            _ if !self.remaining.is_empty() => BOTH,
+            Some(_) => END,
+            None => START,
         }
-        (Some("maintenance"), None) => Badge::new(t("In maintenance"), Tone::Good),
-        _ => Badge::new(t("In progress"), Tone::Busy),
-    };
-    let step = node.step.map(|step| (t("Latest step"), step.into()));
-    let facts = [(t("Status"), Cell::Badge(status))].into_iter().chain(step);
-    Some(Html::of(&Facts::new(title, facts).document(node.remaining.join("\n")).section([])))
+    }
+
+    fn card(self) -> Option<Html> {
+        let status = match (self.phase.as_deref(), &self.step) {
+            (None, _) if self.remaining.is_empty() => return None,
+            (Some("maintenance") | None, None) if !self.remaining.is_empty() => {
+                Badge::new(t("Incomplete"), Tone::Bad)
+            }
+            (Some("maintenance"), None) => Badge::new(t("In maintenance"), Tone::Good),
+            _ => Badge::new(t("In progress"), Tone::Busy),
+        };
+        let step = self.step.map(|step| (t("Latest step"), step.into()));
+        let facts = [(t("Status"), Cell::Badge(status))].into_iter().chain(step);
+        Some(Html::of(&Facts::new(t("Maintenance"), facts).document(self.remaining.join("\n")).section([])))
+    }
 }

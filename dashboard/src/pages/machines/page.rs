@@ -57,17 +57,14 @@ pub async fn page(cx: Context) -> Result<Page> {
     page.crumbs = vec![Link::new(t("Machines"), "/machines")];
     page.status = Some(machine.status());
     page.shortcuts = actions(machine);
-    let has_maintenance = !machine.is_down() && fleet.assessment.machines.len() > 1;
-    if has_maintenance {
-        let button = |action| OPERATIONS.button(action, &[("node", &machine.name)]);
-        page.shortcuts.extend(["start_maintenance", "end_maintenance"].map(button));
-    }
     page.blocks = match machine.is_down() {
         true => outage::losses(machine),
         false => vec![Html::of(&summary(machine, latest))],
     };
-    if has_maintenance && machine.node.is_some() {
-        page.blocks.extend(maintenance::card(&cx, &machine.name).await);
+    if !machine.is_down() && fleet.assessment.machines.len() > 1 {
+        let (buttons, card) = maintenance::controls(&cx, machine).await;
+        page.shortcuts.extend(buttons);
+        page.blocks.extend(card);
     }
     page.blocks.extend(drain.transpose()?.flatten());
     page.blocks.extend(servers);
