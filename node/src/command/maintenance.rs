@@ -195,7 +195,9 @@ impl Command for BeforeReboot {
         let remaining = match until_done(context, maintenance.prepare_reboot(self.timeout, &mut tell)) {
             Ok(remaining) => remaining,
             Err(error) => {
-                vec![format!("Everything that is still here: {}.", with_causes(&error).trim_end_matches('.'))]
+                let reason = with_causes(&error);
+                say!("Whatever {name} still serves stops with it: {}.", reason.trim_end_matches('.'));
+                return Outcome::of(json!({ "gave_up": reason }));
             }
         };
         if remaining.is_empty() {
