@@ -93,3 +93,28 @@ def test_an_uploaded_iso_image_boots(cloud, tenant, tmp_path):
     server = tenant.create("installer", image_id=image.id)
     tenant.wait(server)
     until(lambda: "INSTALLER" in tenant.api.compute.get_server_console_output(server)["output"], "the installer", 60)
+
+
+def test_an_installer_writes_a_disk_in_the_store_that_then_boots(cloud, tmp_path):
+    def says(text):
+        return b"\xba\xf8\x03" + b"".join(bytes([0xB0, letter, 0xEE]) for letter in text) + b"\xf4\xeb\xfd"
+
+    def wait_for_console(text):
+        until(lambda: text in compute.get_server_console_output(server)["output"], text, 90)
+
+    # The CD's first sector has the BIOS write its second sector, at 0x7e00, to the start of the first disk.
+    install = bytes.fromhex("31c0 8ec0 bb007e b80103 b90100 ba8000 cd13")
+    system = says(b"SYSTEM\n").ljust(510, b"\0") + b"\x55\xaa"
+    (tmp_path / "boot").write_bytes(((install + says(b"INSTALLED\n")).ljust(512, b"\0") + system).ljust(2048, b"\0"))
+    disc = subprocess.check_output(["genisoimage", "-quiet", "-b", "boot", "-no-emul-boot", tmp_path])
+    cloud.admin.image.create_image("netinst", data=disc, disk_format="iso", container_format="bare")
+    compute = cloud.admin.compute
+
+    size = ["--cpus", "1", "--memory", "128M", "--disk", "1G"]
+    cloud.kodiak("launch", "netinst", "mail", *size, "--ha", "--no-network")
+    server = compute.find_server("mail").id
+    wait_for_console("INSTALLED")
+    assert len(compute.get_server(server).attached_volumes) == 2
+
+    compute.reboot_server(server, "HARD")
+    wait_for_console("SYSTEM")

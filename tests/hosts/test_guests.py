@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 from datacenter import until
-from harness import KODIAK, TIMEOUT
+from harness import KODIAK, TIMEOUT, is_running
 
 BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
 
@@ -178,6 +178,39 @@ def test_draining_empties_a_host(cloud, web):
     until(lambda: not source.domains("--all"), "the host to be empty")
     assert web.ssh(BOOT_ID) == boot
     cloud.set_service(source, status="enabled")
+
+
+def test_maintenance_moves_a_guest_away_and_back(cloud, web):
+    home, boot = cloud.host_of(web.id), web.ssh(BOOT_ID)
+    write(web, "maintained")
+
+    assert "may stop" in cloud.kodiak("maintenance", "start", home.name)
+    assert cloud.host_of(web.id) is not home
+    home.kodiak("down")
+    home.up()
+    cloud.wait_for_hosts()
+    assert "is in service" in cloud.kodiak("maintenance", "end", home.name)
+
+    assert_only_on(cloud, web, home)
+    assert (web.ssh(BOOT_ID), read(web)) == (boot, ["maintained", "maintained"])
+
+
+def test_a_shutdown_of_the_cloud_shuts_the_guests_of_its_hosts_down(cloud, tenant, web):
+    home = cloud.host_of(web.id)
+    # Without periodic writeback, only a clean shutdown saves the file.
+    web.ssh("echo 0 >/proc/sys/vm/dirty_writeback_centisecs && echo saved >/root/unsynced")
+    processes = [cloud.endpoints["pid"], *(host.pid("libvirtd") for host in cloud.hosts.values())]
+
+    assert "The cloud is shut down" in cloud.kodiak("cluster", "shutdown", "--yes")
+    until(lambda: not any(map(is_running, processes)), "the node and the hosts to stop")
+
+    cloud.up()
+    for host in cloud.hosts.values():
+        host.up()
+    cloud.wait_for_hosts()
+    assert web.ready().ssh("cat /root/unsynced") == "saved"
+    tenant.wait(web.id)
+    assert cloud.host_of(web.id) is home
 
 
 def test_a_host_that_returns_after_an_evacuation_cannot_write_to_the_volume(cloud, tenant, web):

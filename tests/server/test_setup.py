@@ -71,6 +71,8 @@ def test_the_cloud_returns_after_a_reboot(server: Server, tmp_path: Path) -> Non
     server.reboot()
     wait_until("the cloud's address accepts a login", lambda: accepts_a_login(server, tmp_path))
     assert "sudo kodiak setup kodiak1-" in server.run(SETUP)
+    # Only a node that was still running can have said this.
+    assert "there is no other node" in server.run("sudo journalctl -b -1 -u kodiak-maintenance")
 
 
 def test_removal_ends_every_process_and_keeps_the_database(server: Server) -> None:
