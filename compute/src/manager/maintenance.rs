@@ -101,23 +101,30 @@ impl Compute {
         self.is_closing.send_replace(true);
     }
 
-    /// Has every joined host that is up shut its guests down and exit. Returns a sentence for each that has failed to.
+    /// Has every joined host shut its guests down and exit. Returns a sentence for each that has failed to.
     pub fn shut_down_joined_hosts(&self) -> BoxFuture<'_, Result<Vec<String>>> {
         Box::pin(async {
             let services = self.joined_services().await?;
             let shut_down = async |service: &Service| {
-                let problem = match timeout(HOST_SHUTDOWN_TIMEOUT, self.shut_down_host(&service.host)).await {
+                let problem = match timeout(HOST_SHUTDOWN_TIMEOUT, self.shut_down_host(service)).await {
                     Ok(result) => result.err()?.to_string(),
                     Err(_) => "It has not finished in time.".to_owned(),
                 };
                 Some(format!("Host {} may still run guests. {problem}", service.host))
             };
-            let problems = join_all(services.iter().filter(|service| service.is_up()).map(shut_down)).await;
+            let problems = join_all(services.iter().map(shut_down)).await;
             Ok(problems.into_iter().flatten().collect())
         })
     }
 
-    async fn shut_down_host(&self, host: &str) -> Result<()> {
+    async fn shut_down_host(&self, service: &Service) -> Result<()> {
+        let host = &service.host;
+        if !service.is_up() {
+            return match self.count_guests(host).await? {
+                0 => Ok(()),
+                _ => Err(Error::Conflict("It is down or cut off.".into())),
+            };
+        }
         while !matches!(self.call_host(host, Request::ShutDown).await?, Response::ShutDown { is_done: true })
         {
             sleep(HOST_SHUTDOWN_POLL).await;

@@ -26,6 +26,8 @@ pub(crate) enum Question {
     ResumeDatabase,
     /// The response is a [`super::shutdown::Reached`].
     Shutdown(Stage),
+    /// The response is a [`super::shutdown::HostsResponse`].
+    TakeJoinedHosts,
 }
 
 impl Question {
@@ -45,6 +47,7 @@ impl Maintenance {
                 serde_json::to_string(&true)
             }
             Question::Shutdown(stage) => serde_json::to_string(&self.advance_shutdown(stage)),
+            Question::TakeJoinedHosts => serde_json::to_string(&self.take_joined_hosts()),
         }
     }
 

@@ -4,17 +4,19 @@
 //! no standby outlives its primary. A node that hears no more from the command goes on by itself.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use futures_util::future::{OptionFuture, join_all};
 use kodiak_cluster::Member;
+use kodiak_compute::Compute;
+use kodiak_host::Host;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Maintenance, POLL, Progress, Question, Services};
+use super::{Maintenance, POLL, Progress, Question};
 use crate::output::with_causes;
 use crate::report::Phase;
 
@@ -22,6 +24,8 @@ use crate::report::Phase;
 const STAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a node waits for the command to begin the next stage.
 const ABANDONED: Duration = Duration::from_secs(180);
+/// How long a node with guests waits for its control plane to start.
+const CONTROL_PLANE_TIMEOUT: Duration = Duration::from_secs(45);
 /// A node that has responded to none of so many questions in a row is left behind.
 const ATTEMPTS: u32 = 3;
 
@@ -42,8 +46,20 @@ pub(super) struct Reached {
     problems: Vec<String>,
 }
 
+/// Whether a node will shut the joined hosts down.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum HostsResponse {
+    Taken,
+    NoCompute,
+    Unavailable,
+}
+
 #[derive(Default)]
 pub(super) struct Shutdown {
+    /// Set on the one node that shuts the joined hosts down.
+    for_joined_hosts: parking_lot::Mutex<Option<Compute>>,
+    /// Outlasts the control plane, whose daemons it stops.
+    host: OnceLock<Host>,
     wanted: watch::Sender<Option<Stage>>,
     reached: parking_lot::Mutex<Reached>,
     stop_services: watch::Sender<bool>,
@@ -83,19 +99,12 @@ impl Maintenance {
 
     /// Takes all nodes and joined hosts through the stages. Returns a sentence for each thing that may still run.
     pub async fn shut_down_cloud(self: &Arc<Self>, progress: Progress<'_>) -> Vec<String> {
-        let compute = self.services().ok().and_then(|services| services.compute);
         let mut members = self.others();
         let mut problems = self.complete(Stage::Quiet, &mut members).await;
 
         progress("Shutting the guests down".into());
-        let hosts = OptionFuture::from(compute.as_ref().map(|compute| compute.shut_down_joined_hosts()));
-        let (of_nodes, of_hosts) = tokio::join!(self.complete(Stage::Guests, &mut members), hosts);
-        let unknown = |error| vec![format!("Joined hosts may still run guests. {error}")];
-        problems.extend(
-            of_nodes.into_iter().chain(of_hosts.into_iter().flat_map(|it| it.unwrap_or_else(unknown))),
-        );
-        drop(compute);
-
+        problems.extend(self.assign_joined_hosts(&members).await.err().map(|error| error.to_string()));
+        problems.extend(self.complete(Stage::Guests, &mut members).await);
         progress("Stopping the services, and storing the volumes".into());
         problems.extend(self.complete(Stage::Services, &mut members).await);
         progress("Stopping the database, libvirt and OVN".into());
@@ -106,6 +115,33 @@ impl Maintenance {
         problems
             .extend(reached.chain([self.advance_shutdown(Stage::Exit)]).flat_map(|reached| reached.problems));
         problems
+    }
+
+    /// Has one node with a running compute service shut the joined hosts down. A host responds only to the first request.
+    async fn assign_joined_hosts(&self, members: &[Member]) -> Result<()> {
+        let mut responses = vec![self.take_joined_hosts()];
+        for member in members {
+            if !responses.contains(&HostsResponse::Taken) {
+                let response = self.ask(member, Question::TakeJoinedHosts.query()).await;
+                responses.push(response.unwrap_or(HostsResponse::Unavailable));
+            }
+        }
+        ensure!(
+            responses.contains(&HostsResponse::Taken) || !responses.contains(&HostsResponse::Unavailable),
+            "No control plane is running. If there are joined hosts, they still run their guests."
+        );
+        Ok(())
+    }
+
+    pub(super) fn take_joined_hosts(&self) -> HostsResponse {
+        match self.services().map(|services| services.compute) {
+            Ok(Some(compute)) => {
+                *self.shutdown.for_joined_hosts.lock() = Some(compute);
+                HostsResponse::Taken
+            }
+            Err(_) if self.parts.settings.compute.is_some() => HostsResponse::Unavailable,
+            _ => HostsResponse::NoCompute,
+        }
     }
 
     /// Waits until this node and the `members` have finished a stage. Those that fail to are removed, and named.
@@ -139,7 +175,7 @@ impl Maintenance {
                 Err(error) if failures + 1 == ATTEMPTS => return Err(error),
                 Err(_) => failures += 1,
             }
-            anyhow::ensure!(begun.elapsed() < STAGE_TIMEOUT, "it has not finished in time");
+            ensure!(begun.elapsed() < STAGE_TIMEOUT, "it has not finished in time");
             sleep(POLL / 5).await;
         }
     }
@@ -154,48 +190,89 @@ impl Maintenance {
         self.shutdown_begun().await;
         self.operations.send_replace(());
         self.set_phase(Some(Phase::Shutdown));
-        let mut services = self.services().unwrap_or_default();
 
         let mut wanted = self.shutdown.wanted.subscribe();
         for stage in [Stage::Quiet, Stage::Guests, Stage::Services, Stage::Daemons, Stage::Exit] {
             let _ = timeout(ABANDONED, wanted.wait_for(|wanted| *wanted >= Some(stage))).await;
             tracing::info!(?stage, "shutting down with the cloud");
-            let result = self.carry_out(stage, &mut services).await;
+            let problems = self.carry_out(stage).await;
 
             let mut reached = self.shutdown.reached.lock();
             reached.stage = Some(stage);
-            reached
-                .problems
-                .extend(result.err().map(|error| format!("Node {}: {}.", self.name(), with_causes(&error))));
+            reached.problems.extend(problems);
         }
         std::future::pending().await
     }
 
-    async fn carry_out(self: &Arc<Self>, stage: Stage, services: &mut Services) -> Result<()> {
-        match stage {
-            Stage::Quiet => services.compute.iter().for_each(kodiak_compute::Compute::stop_recovering),
+    /// Returns a sentence for each problem.
+    async fn carry_out(self: &Arc<Self>, stage: Stage) -> Vec<String> {
+        let mut problems = Vec::new();
+        let result = match stage {
+            Stage::Quiet => {
+                self.compute().iter().for_each(Compute::stop_recovering);
+                Ok(())
+            }
             Stage::Guests => {
-                let compute = services.compute.as_ref().map(|compute| compute.shut_down_guests());
-                OptionFuture::from(compute).await.transpose().context("not every guest has shut down")?;
+                let own;
+                (own, problems) = tokio::join!(self.shut_down_guests(), self.shut_down_joined_hosts());
+                own
             }
             Stage::Services => {
-                *services = Services { host: services.host.take(), ..Services::default() };
+                if let Some(host) = self.services().ok().and_then(|services| services.host) {
+                    self.shutdown.host.get_or_init(|| host);
+                }
                 self.shutdown.stop_services.send_replace(true);
                 let _ = self.shutdown.have_services_ended.subscribe().wait_for(|ended| *ended).await;
+                Ok(())
             }
-            Stage::Daemons => {
-                let host = services
-                    .host
-                    .take()
-                    .unwrap_or_else(|| kodiak_host::Host::new(self.parts.settings.host.clone()));
-                let database =
-                    OptionFuture::from(self.parts.database.as_ref().map(|database| database.stop()));
-                let (database, host) = tokio::join!(database, host.stop());
-                database.transpose()?;
-                host.context("cannot stop libvirt and OVN")?;
+            Stage::Daemons => self.stop_daemons().await,
+            Stage::Exit => {
+                self.stop_soon();
+                Ok(())
             }
-            Stage::Exit => self.stop_soon(),
+        };
+        problems.extend(result.err().map(|error| format!("Node {}: {}.", self.name(), with_causes(&error))));
+        problems
+    }
+
+    fn compute(&self) -> Option<Compute> {
+        self.services().ok()?.compute
+    }
+
+    /// The control plane's own handle, if it has started.
+    fn host(&self) -> Host {
+        self.shutdown.host.get().cloned().unwrap_or_else(|| Host::new(self.parts.settings.host.clone()))
+    }
+
+    async fn shut_down_guests(&self) -> Result<()> {
+        // Guests outlive a restart of the node, and only the control plane can shut them down.
+        let begun = Instant::now();
+        while self.services().is_err() && self.host().has_guests() && begun.elapsed() < CONTROL_PLANE_TIMEOUT
+        {
+            sleep(POLL).await;
         }
-        Ok(())
+        let Some(compute) = self.compute() else {
+            ensure!(
+                !self.host().has_guests(),
+                "its control plane is not running, so its guests are powered off without a shutdown"
+            );
+            return Ok(());
+        };
+        compute.stop_recovering();
+        compute.shut_down_guests().await.context("not every guest has shut down")
+    }
+
+    async fn shut_down_joined_hosts(&self) -> Vec<String> {
+        let Some(compute) = self.shutdown.for_joined_hosts.lock().take() else { return Vec::new() };
+        let unknown = |error| vec![format!("Joined hosts may still run guests. {error}")];
+        compute.shut_down_joined_hosts().await.unwrap_or_else(unknown)
+    }
+
+    async fn stop_daemons(&self) -> Result<()> {
+        let host = self.host();
+        let database = OptionFuture::from(self.parts.database.as_ref().map(|database| database.stop()));
+        let (database, host) = tokio::join!(database, host.stop());
+        database.transpose()?;
+        host.context("cannot stop libvirt and OVN")
     }
 }
