@@ -1,5 +1,6 @@
 //! Puts the node back into service. The routers, the primary and the address stay where they are.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -17,7 +18,7 @@ const RETRY: Duration = Duration::from_secs(5);
 enum EndedBy {
     Operator,
     /// A host that the operator has drained stays disabled.
-    Restart,
+    Node,
 }
 
 impl Maintenance {
@@ -34,19 +35,18 @@ impl Maintenance {
         .await
     }
 
-    /// Tries until it succeeds or a command takes over.
-    pub(super) async fn end_after_reboot(&self) {
-        if self.state().phase != Some(Phase::Ending) {
-            return;
-        }
-        let keep_trying = async {
-            while let Err(error) = self.bring_back(EndedBy::Restart, &mut drop).await {
-                tracing::warn!("failed to end the maintenance; will retry: {error:#}");
-                sleep(RETRY).await;
+    /// Finishes the end of a maintenance after a reboot, and after a command that has failed or was cancelled.
+    pub(super) async fn keep_ending(&self) -> Infallible {
+        loop {
+            let is_idle = self.operations.receiver_count() == 0;
+            if is_idle
+                && self.state().phase == Some(Phase::Ending)
+                && let Err(error) = self.exclusively(self.bring_back(EndedBy::Node, &mut drop)).await
+            {
+                tracing::warn!("failed to end the maintenance: {error:#}");
             }
-            Ok(())
-        };
-        let _ = self.exclusively(keep_trying).await;
+            sleep(RETRY).await;
+        }
     }
 
     async fn bring_back(&self, ended_by: EndedBy, progress: Progress<'_>) -> Result<Vec<String>> {

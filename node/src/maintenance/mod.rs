@@ -140,10 +140,9 @@ impl Maintenance {
 
     /// Ends a maintenance that a reboot has begun, and takes part in a shutdown of the cloud.
     pub async fn run(self: &Arc<Self>) -> Infallible {
-        let background =
-            async { tokio::join!(self.end_after_reboot(), self.hand_routers_over_when_drained()).1 };
         tokio::select! {
-            never = background => never,
+            never = self.keep_ending() => never,
+            never = self.hand_routers_over_when_drained() => never,
             never = self.follow_shutdown() => never,
         }
     }

@@ -12,6 +12,9 @@ use super::{Maintenance, POLL, Progress, UNTIL_RESTART};
 use crate::lifecycle::STOPPING;
 use crate::report::{Phase, Report};
 
+/// How long a node that has just rebooted is waited for.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(120);
+
 impl Maintenance {
     /// Returns what has not moved. An error says why the attempt has ended early.
     pub async fn prepare_reboot(&self, limit: Duration, progress: Progress<'_>) -> Result<Vec<String>> {
@@ -34,23 +37,28 @@ impl Maintenance {
     async fn move_if_spared(&self, progress: Progress<'_>) -> Result<Vec<String>> {
         // Machines that are shut down together must have heard of each other.
         sleep(2 * POLL).await;
-        let is_returning =
-            |report: &Report| report.unready.is_some() || report.maintenance.phase == Some(Phase::Ending);
-        let mut awaited = None;
-        while let Some((name, _)) =
-            self.reports_of_others().await.into_iter().find(|(_, it)| is_returning(it))
-        {
-            if awaited.replace(name.clone()).as_ref() != Some(&name) {
-                self.step(progress, format!("Waiting for {name}, which has just started"));
-            }
-            sleep(POLL).await;
-        }
+        // A node that stays unwell must not use up the time. The verdict decides then.
+        let _ = timeout(RETURN_TIMEOUT, self.until_others_have_returned(progress)).await;
 
         let verdict = self.settled_verdict().await?;
         ensure!(verdict.may_stop, "the cluster cannot spare this node. {}", verdict.reasons.join(" "));
         let remaining = self.move_everything(progress).await;
         self.settled_verdict().await?;
         Ok(remaining)
+    }
+
+    async fn until_others_have_returned(&self, progress: Progress<'_>) {
+        let is_returning = |(name, report): &(String, Report)| {
+            !self.is_draining(name)
+                && (report.unready.is_some() || report.maintenance.phase == Some(Phase::Ending))
+        };
+        let mut awaited = None;
+        while let Some((name, _)) = self.reports_of_others().await.into_iter().find(is_returning) {
+            if awaited.replace(name.clone()).as_ref() != Some(&name) {
+                self.step(progress, format!("Waiting for {name}, which is not in service yet"));
+            }
+            sleep(POLL).await;
+        }
     }
 
     async fn until_another_stops(&self) -> String {

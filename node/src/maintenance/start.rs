@@ -167,7 +167,7 @@ impl Maintenance {
         }
     }
 
-    fn is_draining(&self, name: &str) -> bool {
+    pub(super) fn is_draining(&self, name: &str) -> bool {
         let map = self.parts.cluster.as_ref().map(|(membership, _)| membership.map());
         map.is_some_and(|map| map.member(name).is_some_and(|member| member.state == MemberState::Draining))
     }
