@@ -100,7 +100,10 @@ def test_maintenance_moves_everything_outlasts_a_reboot_and_brings_the_guests_ba
         assert messages(status(second), "maintenance")
         assert "cannot spare n2 too" in cloud.run("maintenance", "start", "n2", status=1)
 
-        reboot(first)
+        shut_down(first)
+        assert "n1 does not respond, and the cluster cannot" in cloud.run("maintenance", "start", "n2", status=1)
+        assert cloud.nodes()["n2"]["phase"] is None
+        boot_cloud_member(first)
         wait_until_protected(second)
         assert (cloud.nodes()["n1"]["phase"], cloud.nodes()["n1"]["serves"]) == ("maintenance", NOTHING)
         assert "n1 is in service" in cloud.run("maintenance", "end", "n1")

@@ -46,16 +46,18 @@ impl Maintenance {
     /// The operator would take two nodes in maintenance for two that may stop.
     async fn refuse_a_second_node(&self) -> Result<()> {
         let reports = self.reports_of_others().await;
-        let away: Vec<String> =
-            reports.into_iter().filter(|(_, it)| it.maintenance.is_away()).map(|(name, _)| name).collect();
+        // A node in maintenance is usually powered off.
+        let is_away = |name: &String| reports.get(name).is_none_or(|report| report.maintenance.is_away());
+        let away: Vec<String> = self.others().into_iter().map(|member| member.name).filter(is_away).collect();
         if away.is_empty() || self.state().is_away() || self.verdict_without(away.clone()).await?.may_stop {
             return Ok(());
         }
-        bail!(
-            "{0} is in maintenance, and the cluster cannot spare {1} too. First run `kodiak maintenance end {0}`",
-            away[0],
-            self.name()
-        )
+        let other = &away[0];
+        let (state, cure) = match reports.contains_key(other) {
+            true => ("is in maintenance", format!("run `kodiak maintenance end {other}`")),
+            false => ("does not respond", "start it".to_owned()),
+        };
+        bail!("{other} {state}, and the cluster cannot spare {} too. First {cure}", self.name())
     }
 
     /// Whether the store, the database, the routers and the address go on without this node and the `others`.

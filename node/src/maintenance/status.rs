@@ -42,6 +42,11 @@ impl Duties {
         counted(self.servers, "server").into_iter().chain(volumes).chain(roles).collect()
     }
 
+    /// Whether the node is known to serve nothing.
+    pub(crate) fn is_nothing(&self) -> bool {
+        self.is_known() && self.list().is_empty()
+    }
+
     pub fn is_known(&self) -> bool {
         self.servers.is_some() && self.volumes.is_some()
     }
@@ -121,5 +126,16 @@ impl Maintenance {
             None => 0,
         };
         Ok((servers, volumes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_number_of_servers_is_not_nothing() {
+        assert!(!Duties::default().is_nothing());
+        assert!(Duties { servers: Some(0), volumes: Some(0), ..Duties::default() }.is_nothing());
     }
 }

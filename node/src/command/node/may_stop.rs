@@ -70,7 +70,7 @@ impl Command for MayStop {
             let mut verdict = assess(context.folder(), &settings, name)?;
             let status = maintenance_status(&settings, name);
             if let Some(status) =
-                status.as_ref().filter(|it| it.maintenance.is_away() && !it.serves.list().is_empty())
+                status.as_ref().filter(|it| it.maintenance.is_away() && !it.serves.is_nothing())
             {
                 verdict.may_stop = false;
                 verdict.reasons.push(format!(
