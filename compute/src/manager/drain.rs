@@ -189,7 +189,25 @@ impl Drain<'_, '_> {
         Ok(db.commit().await?)
     }
 
+    /// The start and the end of a maintenance can run on different nodes. The later one wins.
+    async fn check_not_superseded(&self) -> Result<()> {
+        if self.goal == Goal::Empty {
+            return Ok(());
+        }
+        let state = store::hosts::state(&mut *self.db.read().await?, self.host).await?;
+        let service = state.ok_or_else(|| Error::not_found("host", self.host))?.service;
+        let change = match self.goal {
+            Goal::MoveGuests if !service.disabled => "enabled",
+            Goal::BringBack if service.disabled_reason.as_deref() == Some(MAINTENANCE) => {
+                "put into maintenance"
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::Conflict(format!("Host {} was {change} again meanwhile.", self.host)))
+    }
+
     async fn servers(&self) -> Result<Vec<ServerId>> {
+        self.check_not_superseded().await?;
         let mut db = self.db.read().await?;
         match self.goal {
             Goal::Empty | Goal::MoveGuests => store::servers::using_host(&mut db, self.host).await,
@@ -250,6 +268,7 @@ impl Drain<'_, '_> {
 
     async fn move_server(&self, id: ServerId) -> Result<Outcome> {
         let mut server = self.idle(&id, true).await?;
+        self.check_not_superseded().await?;
         let is_unaffected = match self.goal {
             Goal::Empty => false,
             // A server whose move awaits confirmation keeps only its old disks here.

@@ -325,6 +325,29 @@ async fn maintenance_moves_guests_and_brings_back_those_that_nobody_has_moved_si
 }
 
 #[tokio::test]
+async fn the_end_of_a_maintenance_stops_its_start() {
+    on_hosts(&["h1", "h2"], async |cloud| {
+        for _ in 0..5 {
+            cloud.boot_on("h1", json!({})).await;
+        }
+        let (compute, has_begun) = (&cloud.compute, tokio::sync::Notify::new());
+        let mut progress = |_| has_begun.notify_one();
+        let mut start = compute.begin_maintenance("h1", &mut progress);
+        tokio::select! {
+            _ = &mut start => panic!("no server has moved yet"),
+            () = has_begun.notified() => {}
+        }
+
+        let mut ignore = drop;
+        let (started, ended) = tokio::join!(start, compute.end_maintenance("h1", &mut ignore));
+        assert!(started.unwrap_err().to_string().contains("enabled again"));
+        ended.unwrap();
+        assert!(cloud.guests_on("h2").await.len() < 5);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_drained_host_stays_disabled_through_the_maintenance_of_a_reboot() {
     on_hosts(&["h1"], async |cloud| {
         let compute = &cloud.compute;
