@@ -4,8 +4,8 @@ use std::io::IsTerminal;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, LazyLock};
 
 use anyhow::{Context, Result, ensure};
 use kodiak_service::log::{ACCESS, Log};
@@ -18,6 +18,8 @@ use crate::config::settings::LogSettings;
 
 static SKIPS_EXIT_HANDLERS: AtomicBool = AtomicBool::new(false);
 static RESTARTS: AtomicBool = AtomicBool::new(false);
+/// Set by a stop signal, which overrules a restart.
+static MUST_STOP: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 /// Read at the start, because the kernel renames a program file that an upgrade has replaced.
 static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| std::env::current_exe().unwrap_or_default());
 
@@ -38,7 +40,7 @@ pub fn skip_exit_handlers() {
 /// The result of `main`. After [`skip_exit_handlers`], it ends the process instead.
 #[expect(unsafe_code, reason = "the standard library has no `_exit`")]
 pub fn finish(mut code: u8) -> ExitCode {
-    if code == 0 && RESTARTS.load(Ordering::Relaxed) {
+    if code == 0 && RESTARTS.load(Ordering::Relaxed) && !MUST_STOP.load(Ordering::Relaxed) {
         // The process ID stays, so systemd and container runtimes see no exit.
         let error = Command::new(&*PROGRAM).args(std::env::args_os().skip(1)).exec();
         tracing::error!(%error, program = %PROGRAM.display(), "cannot restart");
@@ -81,6 +83,18 @@ pub(crate) fn check_next_start(config: &Path) -> Result<()> {
 /// Makes [`finish`] start the program again, with the same arguments.
 pub(crate) fn restart_after_stop() {
     RESTARTS.store(true, Ordering::Relaxed);
+}
+
+/// Lets SIGTERM and SIGINT cancel a restart, even after the runtime has ended. They then no longer end the process by themselves.
+pub(crate) fn cancel_restart_on_signals() -> std::io::Result<()> {
+    for signal in [libc::SIGTERM, libc::SIGINT] {
+        signal_hook::flag::register(signal, MUST_STOP.clone())?;
+    }
+    Ok(())
+}
+
+pub(crate) fn cancel_restart() {
+    MUST_STOP.store(true, Ordering::Relaxed);
 }
 
 /// Logs to standard error what `KODIAK_LOG` says, as `info,kodiak_volume=debug`. Each request is a line of `kodiak::access`.

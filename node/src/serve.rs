@@ -275,6 +275,7 @@ struct StopSignals {
 
 impl StopSignals {
     fn listen() -> Result<StopSignals> {
+        crate::process::cancel_restart_on_signals()?;
         Ok(StopSignals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,

@@ -1,5 +1,6 @@
 """`kodiak up` reports the options that it cannot apply, and commands see a server of `kodiak run`."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -105,3 +106,19 @@ def test_commands_see_kodiak_run_in_a_read_only_folder(new_node):
     assert node.cli("health", "--live").stdout == "live\n"
     invalid.unlink()
     assert_commands_see(node, node.config)
+
+
+def test_a_stop_signal_overrules_a_restart(new_node):
+    node = new_node().up()
+    process = json.loads(node.cli("maintenance", "status", "--json").stdout)["nodes"][0]["process"]
+
+    def has_restarted():
+        shown = node.cli("maintenance", "status", "--json", check=False)
+        return shown.returncode == 0 and json.loads(shown.stdout)["nodes"][0]["process"] != process
+
+    node.cli("node", "restart")
+    wait_until("the node has restarted", has_restarted)
+    assert node.is_running
+
+    node.cli("node", "restart")
+    node.stop()

@@ -188,6 +188,7 @@ impl Maintenance {
     /// This node's own part.
     pub(super) async fn follow_shutdown(self: &Arc<Self>) -> Infallible {
         self.shutdown_begun().await;
+        crate::process::cancel_restart();
         self.operations.send_replace(());
         self.set_phase(Some(Phase::Shutdown));
 
