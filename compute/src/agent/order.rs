@@ -184,7 +184,11 @@ impl Machine {
             let mut guests = guests?;
             let mut out_of_space = self.hypervisor.guests_out_of_space();
             out_of_space.retain(|id| guests.get(id) == Some(&PowerState::Running));
-            guests.extend(out_of_space.iter().map(|id| (id.clone(), PowerState::Paused)));
+            for id in out_of_space.union(&self.hypervisor.frozen_guests()) {
+                if let Some(power @ PowerState::Running) = guests.get_mut(id) {
+                    *power = PowerState::Paused;
+                }
+            }
             {
                 let mut reported = self.reported.lock();
                 if known != Some(reported.number) || guests != reported.guests || started.elapsed() >= wait {

@@ -19,6 +19,26 @@ const RESUME_INTERVAL: Duration = Duration::from_millis(250);
 const NO_SPACE_INTERVAL: Duration = Duration::from_secs(2);
 /// A guest runs for a moment after each attempt. It has found space if it runs for this long.
 const RECOVERED_AFTER: Duration = Duration::from_secs(6);
+/// A guest that keeps pausing for this long is reported as paused. A volume's failover is shorter.
+const FROZEN_AFTER: Duration = Duration::from_secs(60);
+
+/// The first and the latest pause of each guest that keeps pausing.
+#[derive(Default)]
+struct Streaks(BTreeMap<ServerId, (Instant, Instant)>);
+
+impl Streaks {
+    fn record<'a>(&mut self, stalled: impl Iterator<Item = &'a ServerId>, now: Instant) {
+        for id in stalled {
+            self.0.entry(id.clone()).or_insert((now, now)).1 = now;
+        }
+        self.0.retain(|_, (_, latest)| now - *latest < RECOVERED_AFTER);
+    }
+
+    fn frozen(&self) -> BTreeSet<ServerId> {
+        let long = self.0.iter().filter(|(_, (first, latest))| *latest - *first >= FROZEN_AFTER);
+        long.map(|(id, _)| id.clone()).collect()
+    }
+}
 
 /// The state that the resuming task shares with commands and reports.
 #[derive(Default)]
@@ -27,6 +47,7 @@ pub struct Stalls {
     resuming: tokio::sync::Mutex<()>,
     /// The guests that wait for space, and when each was last resumed.
     out_of_space: parking_lot::Mutex<BTreeMap<ServerId, Instant>>,
+    streaks: parking_lot::Mutex<Streaks>,
 }
 
 impl Stalls {
@@ -37,6 +58,11 @@ impl Stalls {
 }
 
 impl Hypervisor {
+    /// The guests that have made no progress for a while, because a request to a disk keeps failing.
+    pub(crate) fn frozen_guests(&self) -> BTreeSet<ServerId> {
+        self.0.stalls.streaks.lock().frozen()
+    }
+
     /// The guests that keep pausing because the storage of a disk is full.
     pub fn guests_out_of_space(&self) -> BTreeSet<ServerId> {
         self.0.stalls.out_of_space.lock().keys().cloned().collect()
@@ -58,6 +84,7 @@ impl Inner {
         let Some(libvirt) = self.connect_if_running().await? else { return Ok(()) };
         let mut stalled = libvirt.paused().await?;
         stalled.retain(|id, state| *state == DomainState::Stalled && self.owns(id) && !self.is_held(id));
+        self.stalls.streaks.lock().record(stalled.keys(), Instant::now());
         self.stalls
             .out_of_space
             .lock()
@@ -98,5 +125,25 @@ impl Inner {
         let record = self.records.get(id);
         matches!(record.power, LastPower::Paused(_))
             || matches!(record.transit, Some(Transit::Incoming { .. }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_guest_is_frozen_while_it_keeps_pausing_for_a_minute() {
+        let (steady, sporadic) = (ServerId::from("steady"), ServerId::from("sporadic"));
+        let (mut streaks, start) = (Streaks::default(), Instant::now());
+        for second in 0..=60 {
+            assert!(streaks.frozen().is_empty());
+            let stalled = [&steady].into_iter().chain((second % 10 == 0).then_some(&sporadic));
+            streaks.record(stalled, start + Duration::from_secs(second));
+        }
+        assert_eq!(streaks.frozen(), [steady].into());
+
+        streaks.record([].into_iter(), start + FROZEN_AFTER + RECOVERED_AFTER);
+        assert!(streaks.frozen().is_empty());
     }
 }

@@ -1,6 +1,7 @@
 //! Whether the highly available servers run, and whether they would restart if their host failed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kodiak_service::clock::Timestamp;
@@ -21,6 +22,8 @@ use crate::scheduler::forecast::{Evacuee, Forecast};
 const BATCH: i64 = 500;
 /// The servers and the hosts that get a full reason. The scheduler's explanation looks at every host.
 const EXPLAINED: usize = 20;
+/// An action such as a reboot may keep a guest off for this long without a step.
+const STUCK_AFTER: Duration = Duration::from_secs(600);
 
 /// The highly available servers of the whole cloud.
 #[derive(Debug, Default)]
@@ -128,8 +131,15 @@ fn problem(server: &Server) -> Option<String> {
         (VmState::Active, None, PowerState::Paused) if details.out_of_space_since.is_some() => {
             "It is paused because the storage of one of its disks is full."
         }
-        (VmState::Active, None, PowerState::Paused) => "Its hypervisor has paused it, as after an I/O error.",
+        (VmState::Active, None, PowerState::Paused) => {
+            "It is paused because requests to one of its disks keep failing."
+        }
         (VmState::Active, None, PowerState::Crashed) => "Its guest has crashed.",
+        (VmState::Active, Some(_), PowerState::Shutdown | PowerState::Unknown)
+            if Timestamp::now().since(server.updated_at) >= STUCK_AFTER =>
+        {
+            "Its guest is off, and its action has made no progress for ten minutes."
+        }
         _ => return None,
     };
     Some(reason.to_owned())

@@ -23,7 +23,7 @@ use crate::model::host::{Allocation, Report, Role};
 use crate::model::project::{GroupPolicy, ServerGroup};
 use crate::model::recovery::HA_ENABLED;
 use crate::model::server::{Details, Server};
-use crate::model::state::VmState;
+use crate::model::state::{TaskState, VmState};
 use crate::model::{GroupId, recovery};
 use crate::{Availability, Settings, availability, store};
 
@@ -291,6 +291,27 @@ async fn a_server_is_down_with_its_reason_unless_its_owner_has_stopped_it() {
         let reset = json!({ "os-resetState": { "state": "error" } });
         cloud.post(ADMIN, &format!("/v2.1/servers/{id}/action"), reset).await.ok();
         assert_down(cloud, 1, &["ERROR"]).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_whose_reboot_is_stuck_is_down() {
+    on_hosts(&["h1"], async |cloud| {
+        let id = cloud.boot_on("h1", marked("True")).await;
+        let mut server = cloud.settled(&id).await;
+        server.task_state = Some(TaskState::RebootingHard);
+        server.power_state = PowerState::Shutdown;
+        // The host would report the guest's real state.
+        cloud.stop_host("h1").await;
+
+        for (age, reasons) in [(0, &[][..]), (600, &["no progress"])] {
+            server.updated_at = Timestamp::now().before(Duration::from_secs(age));
+            let mut db = cloud.compute.db.write().await.unwrap();
+            server.update(&mut db).await.unwrap();
+            db.commit().await.unwrap();
+            assert_down(cloud, 1, reasons).await;
+        }
     })
     .await;
 }
