@@ -42,12 +42,16 @@ pub(super) struct Problem {
 /// The problems of one assessment, by their code and subject.
 pub(super) type Problems = BTreeMap<String, Problem>;
 
+fn key(code: &str, subject: &str) -> String {
+    format!("{code} {subject}")
+}
+
 pub(super) fn problems(findings: &[Finding]) -> Problems {
     let mut problems = Problems::new();
     for finding in findings {
         let names = finding.subject.iter().chain(&finding.node).map(String::as_str);
         let subject = Vec::from_iter(names).join(" ");
-        let problem = problems.entry(format!("{} {subject}", finding.code)).or_insert_with(|| Problem {
+        let problem = problems.entry(key(&finding.code, &subject)).or_insert_with(|| Problem {
             severity: finding.severity,
             code: finding.code.clone(),
             node: finding.node.clone(),
@@ -89,6 +93,12 @@ impl Problem {
             return true;
         }
 
+        // Only some of these servers are named. The finding without a subject counts the rest.
+        let unnamed_servers = present.get(&key(Code::HA_SERVER_DOWN.name, ""));
+        if self.is(Code::HA_SERVER_DOWN) && unnamed_servers.is_some() {
+            return true;
+        }
+
         let anywhere = |code| present.values().any(|other| other.is(code));
         let here = |code| present.values().any(|other| other.is(code) && other.node == self.node);
         match &self.node {
@@ -123,6 +133,15 @@ mod tests {
         let findings =
             [("n1", "d1"), ("n1", "d2"), ("n2", "d1")].map(|(node, device)| full(node, device, "Full."));
         assert_eq!(problems(&findings).len(), 3);
+    }
+
+    #[test]
+    fn a_server_may_be_among_those_that_are_only_counted() {
+        let down = |id: &str| Code::HA_SERVER_DOWN.finding("It is down.").about(id);
+        let earlier = problems(&[down("a")]).into_values().next().unwrap();
+
+        assert!(!earlier.is_hidden_by(&problems(&[down("b")])));
+        assert!(earlier.is_hidden_by(&problems(&[down("b"), Code::HA_SERVER_DOWN.finding("Also down: 1.")])));
     }
 
     #[test]
