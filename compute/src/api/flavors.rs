@@ -129,6 +129,14 @@ pub async fn check_custom(db: &mut Connection, call: &Call, server: &Server, fla
         )));
     }
 
+    // Extra specs confine servers to aggregates and limit their I/O, and a custom flavor has none.
+    if !call.is_admin() && !store::flavors::has_plain(db, &server.project_id).await? {
+        return Err(Error::Refused(
+            "The project has no flavor without extra specs, so it can use no other sizes. Choose a flavor."
+                .into(),
+        ));
+    }
+
     let is_unbounded = call.context.passes("os_compute_api:servers:create:zero_disk_flavor", &target);
     if server.details.root.is_none() || is_unbounded {
         return Ok(());

@@ -45,6 +45,12 @@ pub async fn largest_disk(db: &mut Connection, project: &str) -> Result<i64> {
     Ok(largest.first().map_or(0, |flavor| flavor.root_gib))
 }
 
+/// Whether the project may use a flavor without extra specs.
+pub async fn has_plain(db: &mut Connection, project: &str) -> Result<bool> {
+    let select = Select::<Flavor>::new().and(IS_AVAILABLE, quoted(project)).equal("extra_specs", "{}");
+    Ok(!select.limit(1).all(db).await?.is_empty())
+}
+
 fn quoted(project: &str) -> Vec<Value> {
     values![serde_json::Value::from(project).to_string()]
 }

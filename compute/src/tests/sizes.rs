@@ -68,6 +68,19 @@ async fn a_policy_confines_members_to_the_listed_flavors() {
 }
 
 #[tokio::test]
+async fn a_custom_flavor_is_no_way_around_the_extra_specs_of_all_others() {
+    on_cloud(async |cloud| {
+        for flavor in cloud.list(ADMIN, "/v2.1/flavors").await {
+            let path = format!("/v2.1/flavors/{}/os-extra_specs", flavor["id"].as_str().unwrap());
+            let specs = json!({ "extra_specs": { "aggregate_instance_extra_specs:tier": "shared" } });
+            cloud.post(ADMIN, &path, specs).await.ok();
+        }
+        assert_forbidden(launch(cloud, ALICE, sized("custom.2c.512m.1g")).await, "without extra specs");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn an_iso_image_becomes_a_cd_behind_an_empty_disk_in_the_store() {
     on_cloud(async |cloud| {
         let iso = cloud.new_iso_image().await;
