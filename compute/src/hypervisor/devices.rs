@@ -23,6 +23,8 @@ const GROW_TIMEOUT: Duration = Duration::from_secs(60);
 const GROW_RETRY: Duration = Duration::from_millis(250);
 /// How long a migration waits for a guest that an I/O error has paused.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Longer than the failover of a volume.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The devices in a domain's XML.
 #[derive(Debug, Default, Deserialize)]
@@ -54,8 +56,6 @@ impl Devices {
 pub struct Disk {
     pub target: Target,
     source: Option<Source>,
-    #[serde(rename = "backingStore")]
-    backing: Option<Source>,
     alias: Option<Alias>,
 }
 
@@ -193,18 +193,30 @@ impl Operation<'_> {
 
     /// Has QEMU reconnect to every export that has restarted or moved since the guest last used it.
     ///
-    /// QEMU reconnects only for a request, and fails that request. That would end a live migration.
+    /// QEMU reconnects only for requests, and fails at least two of them. That would fail a live migration's last flush.
     pub async fn reconnect_disks(&self) -> Result<()> {
-        let id = &self.guest.id;
-        let disks = parse(&self.libvirt.xml(id).await?)?.disks;
-        let sources = disks.into_iter().flat_map(|disk| [disk.source, disk.backing]);
-        let indexes: Vec<u32> = sources.filter_map(|source| source?.index).collect();
-        for index in indexes {
-            self.libvirt.read_first_sector(id, index).await?;
+        for disk in parse(&self.libvirt.xml(&self.guest.id).await?)?.disks {
+            if let Some(alias) = disk.alias.filter(|alias| alias.name.starts_with(VOLUME_ALIAS)) {
+                self.until_readable(&disk.target.dev, &alias.name).await?;
+            }
         }
 
         let started = Instant::now();
         while self.state().await? == DomainState::Stalled && started.elapsed() < STALL_TIMEOUT {
+            self.unless_abandoned(tokio::time::sleep(POLL).map(Ok)).await?;
+        }
+        Ok(())
+    }
+
+    /// QEMU's monitor does not return the result of a read, so only the disk's counter shows a success.
+    async fn until_readable(&self, target: &str, alias: &str) -> Result<()> {
+        let (id, started) = (&self.guest.id, Instant::now());
+        let before = self.libvirt.completed_reads(id, target).await?;
+        while self.libvirt.completed_reads(id, target).await? == before {
+            if started.elapsed() > RECONNECT_TIMEOUT {
+                return Err(fault(format!("The server's volume {target} cannot be read. Try again later.")));
+            }
+            self.libvirt.start_counted_read(id, target, alias).await?;
             self.unless_abandoned(tokio::time::sleep(POLL).map(Ok)).await?;
         }
         Ok(())

@@ -371,6 +371,22 @@ impl Connection {
         .await
     }
 
+    /// Starts a read that counts as the guest's own, but does not pause the guest if it fails.
+    pub async fn start_counted_read(&self, id: &ServerId, target: &str, alias: &str) -> Result<()> {
+        let backend = if target.starts_with("vd") { "/virtio-backend" } else { "" };
+        let command = format!("qemu-io -d {alias}{backend} \"aio_read -q 0 512\"");
+        self.on_domain(id, move |domain| {
+            domain.qemu_monitor_command(&command, sys::VIR_DOMAIN_QEMU_MONITOR_COMMAND_HMP).map(drop)
+        })
+        .await
+    }
+
+    /// The number of a disk's reads that have succeeded.
+    pub async fn completed_reads(&self, id: &ServerId, target: &str) -> Result<i64> {
+        let target = target.to_owned();
+        self.on_domain(id, move |domain| Ok(domain.get_block_stats(&target)?.rd_req)).await
+    }
+
     pub async fn diagnostics(&self, id: &ServerId, devices: Devices) -> Result<Diagnostics> {
         // libvirt reports -1 for a counter that it lacks.
         let count = |value: i64| u64::try_from(value).unwrap_or(0);

@@ -71,5 +71,7 @@ unreachable_methods! {
     call_agent(&ServerId, AgentCall) -> ();
     grow_disk(&ServerId, String, u64) -> ();
     read_first_sector(&ServerId, u32) -> ();
+    start_counted_read(&ServerId, &str, &str) -> ();
+    completed_reads(&ServerId, &str) -> i64;
     diagnostics(&ServerId, Devices) -> Diagnostics;
 }

@@ -162,9 +162,15 @@ async fn a_guest_runs_on_one_host_whatever_interrupts_its_migration() {
 #[ignore = "needs QEMU, OVN and OVMF"]
 async fn each_kind_of_hardware_moves() {
     let (a, b) = pair().await;
-    let base = movable_guest(&a, &b).await;
+    let mut base = movable_guest(&a, &b).await;
+    let sockets = tempfile::tempdir().unwrap();
+    let (disk, _export) = volume(sockets.path(), "volume").await;
+    base.volumes.push(disk);
     for (properties, is_rescued) in [
-        ("hw_firmware_type=uefi hw_machine_type=q35 hw_disk_bus=sata hw_video_model=virtio", false),
+        (
+            "hw_firmware_type=uefi hw_machine_type=q35 hw_disk_bus=sata hw_fixed_disks=4 hw_video_model=virtio",
+            false,
+        ),
         ("hw_disk_bus=scsi hw_vif_model=e1000 hw_video_model=none", true),
         ("hw_disk_bus=ide hw_vif_model=rtl8139 hw_video_model=cirrus hw_watchdog_action=reset", false),
     ] {
