@@ -114,6 +114,20 @@ def test_maintenance_moves_everything_outlasts_a_reboot_and_brings_the_guests_ba
     assert not messages(status(second), "maintenance")
 
 
+def test_two_maintenances_that_start_together_are_not_both_accepted(cloud):
+    def start(name):
+        return kodiak("maintenance", "start", name, check=False, **cloud.laptop)
+
+    for _ in range(3):
+        cloud.wait_until_all_is_home()
+        with ThreadPoolExecutor() as pool:
+            results = list(pool.map(start, ["n2", "n3"]))
+        assert any("cannot spare" in result.stderr for result in results), results
+        assert [node["phase"] for node in cloud.nodes().values()].count("maintenance") < 2
+        for name in "n2", "n3":
+            cloud.run("maintenance", "end", name)
+
+
 def test_a_guest_that_cannot_move_is_named_and_keeps_its_node_from_stopping(cloud):
     cloud.wait_until_all_is_home()
     cloud.servers.set_hosts("disabled", "n1", "n2")

@@ -30,13 +30,29 @@ const TRANSFERS_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 const DRAINED_CHECK: Duration = Duration::from_secs(5);
 
+/// Sets the phase that the node's file has, also if a start is refused or cancelled.
+struct RestoresPhase<'a>(&'a Maintenance);
+
+impl Drop for RestoresPhase<'_> {
+    fn drop(&mut self) {
+        self.0.set_phase(self.0.recorded());
+    }
+}
+
 impl Maintenance {
     /// Begins a maintenance that an operator must end. Returns what has not moved, and whether the node may stop.
     pub async fn start(&self, progress: Progress<'_>) -> Result<(Vec<String>, StopVerdict)> {
-        self.refuse_a_second_node().await?;
+        let is_repeated = self.recorded() == Some(Phase::Maintenance);
         self.exclusively(async {
-            self.record(Some(UNTIL_ENDED))?;
+            // The others must see the phase before this node reads theirs, or two could start at the same moment.
             self.set_phase(Some(Phase::Maintenance));
+            let tentative = RestoresPhase(self);
+            if !is_repeated {
+                self.refuse_a_second_node().await?;
+            }
+            self.record(Some(UNTIL_ENDED))?;
+            drop(tentative);
+
             let remaining = self.move_everything(progress).await;
             Ok((remaining, self.settled_verdict().await?))
         })
@@ -49,7 +65,7 @@ impl Maintenance {
         // A node in maintenance is usually powered off.
         let is_away = |name: &String| reports.get(name).is_none_or(|report| report.maintenance.is_away());
         let away: Vec<String> = self.others().into_iter().map(|member| member.name).filter(is_away).collect();
-        if away.is_empty() || self.state().is_away() || self.verdict_without(away.clone()).await?.may_stop {
+        if away.is_empty() || self.verdict_without(away.clone()).await?.may_stop {
             return Ok(());
         }
         let other = &away[0];
