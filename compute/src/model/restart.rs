@@ -62,11 +62,18 @@ impl Restart {
 
     /// Turns an action into a restart, if it ends in the error state because a disk was missing when it started the guest.
     ///
+    /// A start on a host that is down becomes a restart too.
+    ///
     /// A rebuild has written its disks by then. A resize or rescue is given up, and the server returns to its earlier state.
     pub fn follow(server: &mut Server, action: &Action, failure: &Failure) {
         use TaskState::{
             Migrating, Rebooting, RebootingHard, Rebuilding, Rescuing, ResizeReverting, Resizing, Unrescuing,
         };
+        if Restart::has_waited_for_host(server, action, failure) {
+            server.details.restart = Some(Restart::new(VmState::Active, server.details.actions));
+            return;
+        }
+
         let is_settled = server.details.moving.is_none() && server.details.resize.is_none();
         let state = match action.task_state {
             // An evacuation is not settled. `manager::recovery` repeats that.
@@ -80,6 +87,13 @@ impl Restart {
         if state != VmState::Error && failure.message.contains(UNREACHABLE_DISK) {
             server.details.restart = Some(Restart::new(state, server.details.actions));
         }
+    }
+
+    /// Whether a stopped server's start has failed for good, because its host is down.
+    fn has_waited_for_host(server: &Server, action: &Action, failure: &Failure) -> bool {
+        (server.vm_state, action.task_state) == (VmState::Stopped, Some(TaskState::PoweringOn))
+            && action.failure.is_some()
+            && server.host.as_ref().is_some_and(|host| *failure == Failure::host_is_down(host))
     }
 
     /// From then on a transient error fails the attempt. The queue's own pauses grow to minutes, and show no reason.

@@ -113,6 +113,25 @@ async fn a_server_returns_to_its_state_however_long_its_volume_is_away() {
 }
 
 #[tokio::test]
+async fn a_server_that_is_started_while_its_host_is_down_runs_when_the_host_returns() {
+    on_hosts(&["h1"], async |cloud| {
+        let id = cloud.boot_on("h1", json!({})).await;
+        cloud.act(&id, json!({ "os-stop": null })).await;
+        lose(cloud, "h1").await;
+
+        cloud.post(ALICE, &format!("/v2.1/servers/{id}/action"), json!({ "os-start": null })).await.ok();
+        let fault = cloud.settled(&id).await.details.0.fault.unwrap().failure.message;
+        assert!(fault.contains("until it runs") && fault.contains("h1 is down"), "{fault}");
+
+        cloud.start_host("h1").await;
+        attempt(cloud, &id).await;
+        let server = cloud.settled(&id).await;
+        assert_eq!((server.vm_state, server.power_state), (Active, PowerState::Running));
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_waiting_server_can_be_stopped_or_deleted_also_during_an_attempt() {
     on_hosts(&["h1"], async |cloud| {
         let mut ids = Vec::new();
