@@ -103,6 +103,7 @@ def test_maintenance_moves_everything_outlasts_a_reboot_and_brings_the_guests_ba
         shut_down(first)
         assert "n1 does not respond, and the cluster cannot" in cloud.run("maintenance", "start", "n2", status=1)
         assert cloud.nodes()["n2"]["phase"] is None
+        assert "It is in maintenance" in messages(status(second), "node-down")[0]
         boot_cloud_member(first)
         wait_until_protected(second)
         assert (cloud.nodes()["n1"]["phase"], cloud.nodes()["n1"]["serves"]) == ("maintenance", NOTHING)

@@ -1,6 +1,6 @@
 //! What `kodiak status` reports about servers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -9,8 +9,10 @@ use kodiak_service::db::{Connection, Database, Select, row};
 use kodiak_service::schedule::Made;
 use kodiak_service::{Result, values};
 
+use super::drain::MAINTENANCE;
 use crate::model::action::Action;
 use crate::model::backup;
+use crate::model::host::Service;
 use crate::model::server::Server;
 use crate::model::state::{Verb, VmState};
 
@@ -27,6 +29,8 @@ pub struct Risks {
     pub local_servers: usize,
     /// Why a server's schedule creates no backups, by server ID.
     pub stopped_schedules: BTreeMap<String, String>,
+    /// The nodes whose hosts are disabled for maintenance. A node that is off cannot say so itself.
+    pub nodes_in_maintenance: BTreeSet<String>,
 }
 
 /// Reads the risks from the service's tables.
@@ -39,6 +43,9 @@ pub fn risks(database: &Database) -> BoxFuture<'_, Result<Risks>> {
         if let Some(found) = row(&mut db, sql, values![]).await? {
             risks.local_servers = found.get::<i64>("number")? as usize;
         }
+
+        let disabled = Select::<Service>::new().equal("disabled_reason", MAINTENANCE).all(&mut db).await?;
+        risks.nodes_in_maintenance = disabled.into_iter().filter_map(|service| service.node).collect();
 
         let pattern = format!("%\"{}\"%", backup::SCHEDULE);
         let scheduled = Select::<Server>::new().and("deleted = 0 AND details LIKE ?", values![pattern]);

@@ -34,6 +34,7 @@ pub struct Cloud {
     own: Vec<Finding>,
     /// `None` without the compute service, and up to release 0.4.0.
     servers: Option<Servers>,
+    nodes_in_maintenance: Vec<String>,
 }
 
 impl CloudSource {
@@ -91,6 +92,7 @@ impl CloudSource {
                 )));
             }
             cloud.add_schedules("server", &risks.stopped_schedules);
+            cloud.nodes_in_maintenance.extend(risks.nodes_in_maintenance);
 
             let availability = kodiak_compute::availability(&self.database).await?;
             cloud.servers = Some(Servers::new(availability, settings.cluster.folder.is_some()));
@@ -187,6 +189,12 @@ pub fn findings(nodes: &BTreeMap<String, Facts>, is_any_down: bool) -> Vec<Findi
 pub(super) fn servers(nodes: &BTreeMap<String, Facts>) -> Option<Servers> {
     let found = nodes.values().find_map(|facts| facts.cloud.as_ref()?.as_ref().ok()?.servers.clone())?;
     Some(found.with_services(&nodes.iter().map(|(node, facts)| (node.as_str(), facts.services)).collect()))
+}
+
+/// Whether the database says so. It knows only nodes that run guests.
+pub(super) fn is_in_maintenance(nodes: &BTreeMap<String, Facts>, name: &str) -> bool {
+    let mut clouds = nodes.values().filter_map(|facts| facts.cloud.as_ref()?.as_ref().ok());
+    clouds.any(|cloud| cloud.nodes_in_maintenance.iter().any(|node| node == name))
 }
 
 /// Whether one of the results of [`findings`] means that a single failed disk could lose data.

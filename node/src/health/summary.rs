@@ -192,7 +192,9 @@ impl Summary {
             reload_errors: HashMap::new(),
         };
 
-        nodes.iter().for_each(|node| summary.add_node(node, max_used));
+        for node in nodes {
+            summary.add_node(node, max_used, cloud::is_in_maintenance(&gathered.facts, &node.name));
+        }
         summary.add_objects();
         summary.add_layout(placement, nodes);
         summary.add_all(Code::WEAK_METADATA, Shortfall::advice(folder, settings)?);
@@ -337,7 +339,12 @@ impl Summary {
         }
     }
 
-    fn add_node(&mut self, Node { name: node, devices, is_vacant, status }: &Node, max_used: u64) {
+    fn add_node(
+        &mut self,
+        Node { name: node, devices, is_vacant, status }: &Node,
+        max_used: u64,
+        is_in_maintenance: bool,
+    ) {
         self.devices.total += status.as_ref().map_or(*devices, |status| status.devices.len().max(*devices));
         let status = match status {
             Ok(status) => status,
@@ -350,10 +357,15 @@ impl Summary {
                 );
             }
             Err(problem) => {
+                let cure = if is_in_maintenance {
+                    "It is in maintenance. Start it when that work is done"
+                } else {
+                    "Start it"
+                };
                 return self.add_of_node(
                     node,
                     Code::NODE_DOWN,
-                    format!("Node {node} is down ({problem}). Start it."),
+                    format!("Node {node} is down ({problem}). {cure}."),
                 );
             }
         };

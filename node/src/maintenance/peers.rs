@@ -61,7 +61,7 @@ impl Maintenance {
     pub(super) async fn ask<T: DeserializeOwned>(&self, member: &Member, query: Query) -> Result<T> {
         let (_, peers) = self.parts.cluster.as_ref().context("this node is not in a cluster")?;
         let response = query.send(peers, member).await.ok().flatten();
-        response.context("it does not respond, or runs a release before 0.5.0")
+        response.context("it does not respond, or its release lacks this command")
     }
 
     pub(super) async fn ask_others<T: DeserializeOwned>(
