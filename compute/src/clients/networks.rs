@@ -90,6 +90,8 @@ pub struct Port {
     pub fixed_ips: Vec<FixedIp>,
     pub security_groups: Vec<String>,
     pub revision_number: i64,
+    /// `None` if the network driver has no DNS.
+    pub dns_name: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

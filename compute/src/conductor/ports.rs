@@ -27,6 +27,11 @@ fn binding(server: &Server) -> Value {
     json!({ "device_id": server.id, "device_owner": owner, "binding:host_id": server.host })
 }
 
+/// A host name can have a domain, but the network decides that.
+fn dns_name(server: &Server) -> String {
+    server.hostname.split('.').next().unwrap_or_default().to_ascii_lowercase()
+}
+
 /// A change that is skipped once the port has left the server.
 fn while_bound(server: &Server, fields: &Value) -> impl Fn(&Port) -> Result<Option<Value>> {
     |port| Ok((port.device_id == *server.id).then(|| fields.clone()))
@@ -63,7 +68,24 @@ impl Conductor {
             Some(PortSource::Existing(port)) => self.claim_port(server, port).await?,
             None => return Err(Error::Conflict("The interface has been detached.".into())),
         };
+        self.name_port(server, &port).await?;
         Ok(vec![Change::PortBound(id.clone(), self.describe(port).await?)])
+    }
+
+    /// Gives a port without a DNS name that of its server.
+    async fn name_port(&self, server: &Server, port: &Port) -> Result<()> {
+        let name = |port: &Port| {
+            let is_unnamed = port.device_id == *server.id && port.dns_name.as_deref() == Some("");
+            Ok(is_unnamed.then(|| json!({ "dns_name": dns_name(server) })))
+        };
+        match self.clients.networks()?.change_port(Acting::Service, port.clone(), name).await {
+            // During a rolling upgrade, an older node refuses the attribute. The server's next start tries again.
+            Err(error) if error.status().is_client_error() => {
+                tracing::warn!(server = %server.id, port = %port.id, %error, "failed to set a port's DNS name");
+                Ok(())
+            }
+            named => named.map(drop),
+        }
     }
 
     async fn create_port(&self, server: &Server, id: &DeviceId, new: &NewPort) -> Result<Port> {
@@ -109,7 +131,10 @@ impl Conductor {
             let Some(bound) = &nic.port else { continue };
             let port = self.clients.networks()?.get::<Port>(Acting::Service, &bound.nic.port).await?;
             changes.push(match port.filter(|port| port.device_id == *server.id) {
-                Some(port) => Change::PortBound(nic.id.clone(), self.describe(port).await?),
+                Some(port) => {
+                    self.name_port(server, &port).await?;
+                    Change::PortBound(nic.id.clone(), self.describe(port).await?)
+                }
                 None => Change::Removed(nic.id.clone()),
             });
         }
@@ -149,7 +174,10 @@ impl Conductor {
         let is_ours =
             |port: &&Port| nic.port_id().map_or_else(|| port.description == mark(id), |id| *id == port.id);
         if let Some(port) = ports.iter().find(is_ours) {
-            let unbound = json!({ "device_id": "", "device_owner": "", "binding:host_id": "" });
+            let mut unbound = json!({ "device_id": "", "device_owner": "", "binding:host_id": "" });
+            if port.dns_name == Some(dns_name(server)) {
+                unbound["dns_name"] = "".into();
+            }
             found(match nic.source {
                 PortSource::New(_) => networks.delete::<Port>(Acting::Service, &port.id).await,
                 PortSource::Existing(_) => networks

@@ -12,6 +12,7 @@ mod leftovers;
 mod lists;
 mod move_faults;
 mod moves;
+mod names;
 mod recovery;
 mod requests;
 mod restarts;

@@ -21,6 +21,8 @@ const EXTENSIONS: &[(&str, &str)] = &[
     ("allowed-address-pairs", "Allowed address pairs"),
     ("binding", "Port binding"),
     ("default-subnetpools", "Default subnet pools"),
+    ("dns-domain-ports", "DNS domains of ports"),
+    ("dns-integration", "DNS names"),
     ("empty-string-filtering", "Filtering by empty strings"),
     ("ext-gw-mode", "Configurable SNAT on router gateways"),
     ("external-net", "External networks"),
@@ -63,6 +65,7 @@ fn needed_by(alias: &str) -> Option<Feature> {
         "ext-gw-mode" | "extraroute" | "extraroute-atomic" | "fip-port-details" | "router" => {
             Some(Feature::Routers)
         }
+        "dns-domain-ports" | "dns-integration" => Some(Feature::Dns),
         "extra_dhcp_opt" => Some(Feature::DhcpOptions),
         _ => None,
     }

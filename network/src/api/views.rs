@@ -93,6 +93,8 @@ pub struct NetworkView {
     mtu: i64,
     port_security_enabled: bool,
     subnets: Vec<SubnetId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dns_domain: Option<String>,
     /// Tells the users of a shared network, who cannot see its type, that only a router leads into it.
     #[serde(rename = "kodiak:shared_overlay", skip_serializing_if = "std::ops::Not::not")]
     is_shared_overlay: bool,
@@ -125,6 +127,7 @@ impl Viewed for Network {
             mtu: network.mtu,
             port_security_enabled: network.port_security_enabled,
             subnets: subnets.remove(&network.id).unwrap_or_default(),
+            dns_domain: actor.settings.supports(Feature::Dns).then(|| network.dns_domain.clone()),
             is_shared_overlay: network.shared
                 && matches!(network.network_type, NetworkType::Geneve | NetworkType::Vxlan),
             provider: actor.may("get_network:provider", network.project()).then_some(Provider {
@@ -227,6 +230,41 @@ pub struct PortView {
     vnic_type: &'static str,
     #[serde(flatten)]
     binding: Option<Binding>,
+    /// The compute service names a port only if it has these attributes.
+    #[serde(flatten)]
+    dns: Option<Dns>,
+}
+
+#[derive(Serialize)]
+struct Dns {
+    dns_name: String,
+    dns_domain: String,
+    dns_assignment: Vec<DnsAssignment>,
+}
+
+#[derive(Serialize)]
+struct DnsAssignment {
+    hostname: String,
+    ip_address: Ip,
+    fqdn: String,
+}
+
+impl Dns {
+    fn new(port: &Port, network: Option<&Network>) -> Dns {
+        let fqdn = network.and_then(|network| port.fqdn(network));
+        let assignment = |ip_address| {
+            Some(DnsAssignment {
+                hostname: port.dns_name.clone(),
+                ip_address,
+                fqdn: format!("{}.", fqdn.as_ref()?),
+            })
+        };
+        Dns {
+            dns_name: port.dns_name.clone(),
+            dns_domain: port.dns_domain.clone(),
+            dns_assignment: port.addresses().filter_map(assignment).collect(),
+        }
+    }
 }
 
 /// The attributes that a floating IP repeats from its port.
@@ -301,8 +339,11 @@ impl Binding {
 impl Viewed for Port {
     type View = PortView;
 
-    async fn views(_: &mut Connection, actor: &Actor, items: Vec<Port>) -> Result<Vec<PortView>> {
+    async fn views(db: &mut Connection, actor: &Actor, items: Vec<Port>) -> Result<Vec<PortView>> {
+        let networks = store::names::networks_of(db, &items).await?;
+        let has_dns = actor.settings.supports(Feature::Dns);
         let view = |port: Port| PortView {
+            dns: has_dns.then(|| Dns::new(&port, networks.get(&port.network_id))),
             details: PortDetails::new(&port),
             binding: actor.may("get_port:binding", port.project()).then(|| Binding::new(actor, &port)),
             standard: Standard::new(&port.id, port.meta),

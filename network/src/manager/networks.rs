@@ -6,14 +6,14 @@ use kodiak_service::db::Write;
 use kodiak_service::fields::{Flag, Whole};
 use serde::Deserialize;
 
-use super::input::{Text, set_flag, set_number};
+use super::input::{Text, clearable, set, set_flag, set_number};
 use super::support::require;
 use super::{Actor, Managed, admit, delete, segments};
 use crate::Settings;
 use crate::model::{
-    FLOATING_IP, Feature, Meta, Network, NetworkId, NetworkType, ROUTER_GATEWAY, conflict, invalid,
+    FLOATING_IP, Feature, Meta, Network, NetworkId, NetworkType, ROUTER_GATEWAY, conflict, dns, invalid,
 };
-use crate::store::{self, changes, ports};
+use crate::store::{self, changes, names, ports};
 
 const MIN_MTU: i64 = 68;
 pub(super) const MIN_IPV6_MTU: i64 = 1280;
@@ -33,6 +33,7 @@ pub struct NewNetwork {
     pub physical_network: Option<Text>,
     #[serde(rename = "provider:segmentation_id")]
     pub segmentation_id: Option<Whole>,
+    pub dns_domain: Option<Text>,
     /// Terraform names the provider attributes only in this form.
     pub segments: Option<Vec<SegmentRequest>>,
 }
@@ -81,6 +82,8 @@ pub struct NetworkUpdate {
     is_external: Option<Flag>,
     mtu: Option<Whole>,
     port_security_enabled: Option<Flag>,
+    #[serde(deserialize_with = "clearable")]
+    dns_domain: Option<Text>,
 }
 
 #[async_trait]
@@ -107,6 +110,7 @@ impl Managed for Network {
             network_type,
             physical_network: request.physical_network.map(|name| name.0),
             segmentation_id: request.segmentation_id.map(|id| id.0),
+            dns_domain: dns::parse_domain(&request.dns_domain.unwrap_or_default().0)?,
         };
         if network.mtu == 0 {
             network.mtu = segments::max_mtu(settings, &network)?;
@@ -129,6 +133,7 @@ impl Managed for Network {
         set_flag(&mut self.is_external, request.is_external);
         set_flag(&mut self.port_security_enabled, request.port_security_enabled);
         set_number(&mut self.mtu, request.mtu);
+        set(&mut self.dns_domain, request.dns_domain.map(|text| dns::parse_domain(&text.0)).transpose()?);
         let (id, project) = (&self.id, &self.meta.project_id);
         actor.require_if(self.shared != before.shared, "create_network:shared", project)?;
         actor.require_if(
@@ -152,8 +157,14 @@ impl Managed for Network {
             check_mtu(&actor.settings, self, if has_ipv6 { MIN_IPV6_MTU } else { MIN_MTU })?;
         }
         check_support(&actor.settings, self)?;
-        if self.mtu != before.mtu || self.admin_state_up != before.admin_state_up {
+        if self.mtu != before.mtu
+            || self.admin_state_up != before.admin_state_up
+            || self.search_domain() != before.search_domain()
+        {
             changes::record_attached(db, id).await?;
+        }
+        if self.domain() != before.domain() {
+            names::record_domain(db, id).await?;
         }
         Ok(())
     }
@@ -185,5 +196,6 @@ fn check_mtu(settings: &Settings, network: &Network, min: i64) -> Result<()> {
 
 fn check_support(settings: &Settings, network: &Network) -> Result<()> {
     require(settings, network.port_security_enabled, Feature::SecurityGroups)?;
+    require(settings, !network.dns_domain.is_empty(), Feature::Dns)?;
     require(settings, !network.admin_state_up, Feature::AdminState)
 }

@@ -13,7 +13,7 @@ use super::{Actor, Managed, admit, floating_ips, security_groups};
 use crate::model::dhcp::ExtraOption;
 use crate::model::{
     AddressOrCidr, AddressPair, Feature, Mac, Meta, Network, NetworkId, Port, Resource, SecurityGroup,
-    SecurityGroupId, Segment, Status, bad_request, conflict, invalid,
+    SecurityGroupId, Segment, Status, bad_request, conflict, dns, invalid,
 };
 use crate::store;
 
@@ -37,6 +37,10 @@ pub struct PortRequest {
     #[serde(deserialize_with = "clearable")]
     allowed_address_pairs: Option<Vec<PairRequest>>,
     extra_dhcp_opts: Option<Vec<OptionRequest>>,
+    #[serde(deserialize_with = "clearable")]
+    dns_name: Option<Text>,
+    #[serde(deserialize_with = "clearable")]
+    dns_domain: Option<Text>,
     #[serde(rename = "binding:host_id", deserialize_with = "clearable")]
     host_id: Option<Text>,
     #[serde(rename = "binding:vnic_type")]
@@ -159,6 +163,8 @@ async fn apply(
     set(&mut port.mac_address, request.mac_address);
     set(&mut port.device_id, request.device_id.map(|text| text.0));
     set(&mut port.device_owner, request.device_owner.map(|text| text.0));
+    set(&mut port.dns_name, request.dns_name.map(|text| dns::parse_name(&text.0)).transpose()?);
+    set(&mut port.dns_domain, request.dns_domain.map(|text| dns::parse_domain(&text.0)).transpose()?);
     set(&mut port.host_id, request.host_id.map(|text| text.0));
     if port.host_id != before.host_id {
         port.migrating_to = None;
@@ -202,6 +208,7 @@ async fn apply(
         || !port.allowed_address_pairs.is_empty();
     require(&actor.settings, is_secured, Feature::SecurityGroups)?;
     require(&actor.settings, !port.extra_dhcp_opts.is_empty(), Feature::DhcpOptions)?;
+    require(&actor.settings, !port.dns_name.is_empty() || !port.dns_domain.is_empty(), Feature::Dns)?;
     require(&actor.settings, !port.admin_state_up, Feature::AdminState)?;
     check_security(db, actor, before, port).await
 }

@@ -10,7 +10,6 @@ fn attributes_of(resource: &str) -> &'static [&'static str] {
     match resource {
         "network" => &[
             "availability_zone_hints",
-            "dns_domain",
             "is_default",
             "qinq",
             "qos_policy_id",
@@ -21,8 +20,6 @@ fn attributes_of(resource: &str) -> &'static [&'static str] {
         "subnetpool" => &["address_scope_id"],
         "port" => &[
             "device_profile",
-            "dns_domain",
-            "dns_name",
             "hints",
             "mac_learning_enabled",
             "numa_affinity_policy",

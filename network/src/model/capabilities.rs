@@ -23,6 +23,7 @@ pub enum Feature {
     Ipv6Autoconfiguration,
     /// A disabled port or network carries no traffic.
     AdminState,
+    Dns,
 }
 
 impl Feature {
@@ -37,6 +38,7 @@ impl Feature {
         Feature::Ipv6,
         Feature::Ipv6Autoconfiguration,
         Feature::AdminState,
+        Feature::Dns,
     ];
 }
 
@@ -53,6 +55,7 @@ impl fmt::Display for Feature {
             Feature::Ipv6 => "IPv6 subnets",
             Feature::Ipv6Autoconfiguration => "DHCPv6 or SLAAC",
             Feature::AdminState => "disabling a port or network",
+            Feature::Dns => "dns_name or dns_domain",
         })
     }
 }

@@ -3,6 +3,7 @@
 mod address;
 mod capabilities;
 pub mod dhcp;
+pub mod dns;
 mod firewall;
 pub mod ipam;
 mod resources;
@@ -211,7 +212,7 @@ pub struct PortContext {
 /// A resource with everything that a mechanism driver needs to apply it.
 #[derive(Clone, Debug)]
 pub enum Unit {
-    Network(std::sync::Arc<Segment>),
+    Network(std::sync::Arc<Segment>, dns::Records),
     SecurityGroup(SecurityGroup, Vec<SecurityRule>),
     Router(Router, Vec<Link>),
     Port(Port, std::sync::Arc<Segment>, PortContext),
@@ -221,7 +222,7 @@ pub enum Unit {
 impl Unit {
     pub fn key(&self) -> Key {
         match self {
-            Unit::Network(segment) => Key::new(Kind::Network, &segment.network.id),
+            Unit::Network(segment, _) => Key::new(Kind::Network, &segment.network.id),
             Unit::SecurityGroup(group, _) => Key::new(Kind::SecurityGroup, &group.id),
             Unit::Router(router, _) => Key::new(Kind::Router, &router.id),
             Unit::Port(port, ..) => Key::new(Kind::Port, &port.id),

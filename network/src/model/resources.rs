@@ -107,6 +107,7 @@ resource! {
         network_type: NetworkType,
         physical_network: Option<String>,
         segmentation_id: Option<i64>,
+        dns_domain: String,
     }
 }
 
@@ -213,6 +214,9 @@ resource! {
         security_groups: Stored<Vec<SecurityGroupId>>,
         allowed_address_pairs: Stored<Vec<AddressPair>>,
         extra_dhcp_opts: Stored<Vec<ExtraOption>>,
+        dns_name: String,
+        /// Replaces the network's domain.
+        dns_domain: String,
     }
 }
 
@@ -235,6 +239,8 @@ impl Port {
             security_groups: Stored::default(),
             allowed_address_pairs: Stored::default(),
             extra_dhcp_opts: Stored::default(),
+            dns_name: String::new(),
+            dns_domain: String::new(),
         }
     }
 

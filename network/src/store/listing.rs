@@ -67,7 +67,7 @@ impl Listed for Network {
         Flag "admin_state_up", Flag "shared", Flag "router:external" = "is_external", Integer "mtu",
         Flag "port_security_enabled", Text "status" = "'ACTIVE'", Text "provider:network_type" = "network_type",
         Text "provider:physical_network" = "physical_network", Integer "provider:segmentation_id" = "segmentation_id",
-        Flag "is_default" = "0", Flag "vlan_transparent" = "0",
+        Text "dns_domain", Flag "is_default" = "0", Flag "vlan_transparent" = "0",
     ];
 }
 
@@ -92,7 +92,8 @@ impl Listed for Port {
     const RESTRICTED: Option<(&'static str, &'static str)> = Some(("binding:host_id", "get_port:binding"));
     const FIELDS: &'static [Field] = fields![
         Text "network_id", Address "mac_address", Flag "admin_state_up", Text "status", Text "device_id",
-        Text "device_owner", Text "binding:host_id" = "host_id", Flag "port_security_enabled",
+        Text "device_owner", Text "binding:host_id" = "host_id", Flag "port_security_enabled", Text "dns_name",
+        Text "dns_domain",
     ];
 
     fn special(select: Select<Port>, name: &str, given: &[&str]) -> Result<Select<Port>> {

@@ -4,6 +4,7 @@ pub mod backend;
 pub mod changes;
 pub mod listing;
 mod lookups;
+pub mod names;
 pub mod ports;
 mod quotas;
 pub mod switches;
@@ -25,9 +26,18 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 1, sql: include_str!("../../migrations/0001.sql") },
     Migration { version: 2, sql: include_str!("../../migrations/0002.sql") },
     Migration { version: 3, sql: include_str!("../../migrations/0003.sql") },
+    Migration { version: 4, sql: include_str!("../../migrations/0004.sql") },
 ];
 
 const OWN: &str = "project_id = ?";
+
+/// What is about to happen to a resource's row.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Edit {
+    Insert,
+    Update,
+    Delete,
+}
 
 /// How a resource is stored.
 #[async_trait]
@@ -44,7 +54,7 @@ pub trait Persistent: Resource {
     }
 
     /// Logs the other units that a change affects. It runs before the row is written.
-    async fn record_dependents(&self, _db: &mut Connection, _is_new: bool) -> Result<()> {
+    async fn record_dependents(&self, _db: &mut Connection, _edit: Edit) -> Result<()> {
         Ok(())
     }
 }
@@ -94,8 +104,10 @@ impl Persistent for Port {
         ports::index(db, self, is_new).await
     }
 
-    async fn record_dependents(&self, db: &mut Connection, is_new: bool) -> Result<()> {
-        ports::record_virtual_ips(db, self, is_new).await
+    async fn record_dependents(&self, db: &mut Connection, edit: Edit) -> Result<()> {
+        let old = if edit == Edit::Insert { None } else { Port::get(db, &self.id).await? };
+        ports::record_virtual_ips(db, old.as_ref(), self).await?;
+        names::record_port(db, old.as_ref(), (edit != Edit::Delete).then_some(self)).await
     }
 }
 
@@ -148,7 +160,7 @@ pub async fn get<R: Persistent>(db: &mut Connection, id: &str) -> Result<R> {
 }
 
 pub async fn insert<R: Persistent>(db: &mut Connection, resource: &R) -> Result<()> {
-    resource.record_dependents(db, true).await?;
+    resource.record_dependents(db, Edit::Insert).await?;
     resource.insert(db).await?;
     resource.index(db, true).await?;
     quotas::count(db, resource.project(), R::NAMES.singular, 1).await?;
@@ -160,7 +172,7 @@ pub async fn save<R: Persistent>(db: &mut Connection, resource: &mut R) -> Resul
     let meta = resource.meta_mut();
     meta.revision_number += 1;
     meta.updated_at = Timestamp::now();
-    resource.record_dependents(db, false).await?;
+    resource.record_dependents(db, Edit::Update).await?;
     resource.update(db).await?;
     resource.index(db, false).await?;
     changes::record(db, resource.unit()).await
@@ -173,7 +185,7 @@ pub async fn touch<R: Persistent>(db: &mut Connection, id: &str) -> Result<()> {
 }
 
 pub async fn remove<R: Persistent>(db: &mut Connection, resource: &R) -> Result<()> {
-    resource.record_dependents(db, false).await?;
+    resource.record_dependents(db, Edit::Delete).await?;
     if R::delete(db, resource.id()).await? {
         quotas::count(db, resource.project(), R::NAMES.singular, -1).await?;
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kodiak_service::db::{AssertSqlSafe, Bind, Connection, Record, Select, execute, row, rows};
+use kodiak_service::db::{AssertSqlSafe, Bind, Connection, Select, execute, row, rows};
 use kodiak_service::{Result, values};
 
 use super::changes;
@@ -27,9 +27,8 @@ pub(super) async fn index(db: &mut Connection, port: &Port, is_new: bool) -> Res
 }
 
 /// Logs a change of each port that reserves one of this port's old or new allowed address pairs.
-pub(super) async fn record_virtual_ips(db: &mut Connection, port: &Port, is_new: bool) -> Result<()> {
-    let old = if is_new { None } else { Port::get(db, &port.id).await? };
-    let addresses: BTreeSet<Ip> = old.iter().chain([port]).flat_map(Port::paired_addresses).collect();
+pub(super) async fn record_virtual_ips(db: &mut Connection, old: Option<&Port>, port: &Port) -> Result<()> {
+    let addresses: BTreeSet<Ip> = old.into_iter().chain([port]).flat_map(Port::paired_addresses).collect();
     for address in addresses {
         let sql = "SELECT port_id FROM network_addresses
             WHERE ip_address = $1 AND subnet_id IN (SELECT id FROM network_subnets WHERE network_id = $2)";

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kodiak_service::Result;
 use kodiak_service::db::{Connection, Record, Select};
 
-use super::{having, links, ports, rules_of, subnets_of, with_subnets};
+use super::{having, links, names, ports, rules_of, subnets_of, with_subnets};
 use crate::model::{
     FloatingIp, Ip, Key, Kind, Network, NetworkId, Port, PortContext, PortId, ROUTER_GATEWAY, Router,
     SecurityGroup, Segment, Unit,
@@ -17,10 +17,12 @@ use crate::model::{
 pub async fn load(db: &mut Connection, keys: Option<&[Key]>) -> Result<Vec<Unit>> {
     let mut units = Vec::new();
     let mut segments = HashMap::new();
+    let mut names = names::Reader::default();
     for network in of_kind::<Network>(db, keys, Kind::Network).await? {
+        let records = names.records(db, &network).await?;
         let segment = Arc::new(with_subnets(db, network).await?);
         segments.insert(segment.network.id.clone(), segment.clone());
-        units.push(Unit::Network(segment));
+        units.push(Unit::Network(segment, records));
     }
     for group in of_kind::<SecurityGroup>(db, keys, Kind::SecurityGroup).await? {
         let rules = rules_of(db, &[&group.id]).await?;

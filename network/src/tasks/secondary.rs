@@ -24,7 +24,9 @@ pub async fn serve(service: &Networks, physical: &str, driver: &mut dyn Mechanis
         let is_due = Instant::now() >= next_comparison;
         if is_due || generation != seen {
             let networks = store::networks_on(&mut *service.db.read().await?, physical).await?;
-            let unit = |network| Unit::Network(Arc::new(Segment { network, subnets: Vec::new() }));
+            let unit = |network| {
+                Unit::Network(Arc::new(Segment { network, subnets: Vec::new() }), Default::default())
+            };
             let mut units: Vec<Unit> = networks.into_iter().map(unit).collect();
             let existing: HashSet<Key> = units.iter().map(Unit::key).collect();
             if is_due {

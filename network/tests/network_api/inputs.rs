@@ -268,8 +268,9 @@ async fn creations(cloud: &Cloud) -> Vec<Creation> {
     vec![
         creation(
             "networks",
-            json!({"name": "n", "admin_state_up": false, "mtu": 1300, "port_security_enabled": false}),
-            json!({"availability_zone_hints": [], "dns_domain": "", "is_default": false, "qos_policy_id": null,
+            json!({"name": "n", "admin_state_up": false, "mtu": 1300, "port_security_enabled": false,
+                "dns_domain": "example.org."}),
+            json!({"availability_zone_hints": [], "is_default": false, "qos_policy_id": null,
                 "vlan_transparent": false}),
         ),
         creation(
@@ -289,10 +290,11 @@ async fn creations(cloud: &Cloud) -> Vec<Creation> {
             "ports",
             json!({"name": "n", "network_id": network, "admin_state_up": false, "mac_address": "02:00:00:00:00:01",
                 "fixed_ips": [{"subnet_id": id(&subnet), "ip_address": "10.1.0.9"}], "device_id": "d",
-                "device_owner": "o", "security_groups": [], "binding:vnic_type": "normal",
+                "device_owner": "o", "security_groups": [], "binding:vnic_type": "normal", "dns_name": "web",
+                "dns_domain": "example.org.",
                 "allowed_address_pairs": [{"ip_address": "10.1.0.200", "mac_address": "02:00:00:00:00:02"}],
                 "extra_dhcp_opts": [{"opt_name": "mtu", "opt_value": "1300", "ip_version": 4}]}),
-            json!({"dns_name": "", "dns_domain": "", "qos_policy_id": null, "propagate_uplink_status": false,
+            json!({"qos_policy_id": null, "propagate_uplink_status": false,
                 "mac_learning_enabled": false, "numa_affinity_policy": null, "hints": null, "device_profile": null}),
         ),
         creation(

@@ -12,6 +12,7 @@ mod inputs;
 mod linuxbridge;
 mod lists;
 mod machine;
+mod names;
 mod netconf;
 mod openflow;
 mod ovn;

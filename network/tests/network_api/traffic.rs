@@ -17,6 +17,7 @@ use crate::ovn::with_host;
 /// Prints the lease and applies it.
 const DHCP_SCRIPT: &str = r#"#!/bin/sh
 [ "$1" = bound ] || exit 0
+echo "domain $domain"
 echo "lease $ip/$mask mtu $mtu file $bootfile routes $staticroutes"
 ip address add "$ip/$mask" dev eth0
 ip route add 169.254.169.254 dev eth0
@@ -28,7 +29,7 @@ pub struct Guest<'a> {
     host: &'a Host,
     pub port: Value,
     server: Child,
-    lease: String,
+    pub lease: String,
 }
 
 impl<'a> Guest<'a> {

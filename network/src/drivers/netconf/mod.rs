@@ -39,7 +39,7 @@ impl Netconf {
 
     fn add(&mut self, units: &[Unit]) {
         for unit in units {
-            if let Unit::Network(segment) = unit
+            if let Unit::Network(segment, _) = unit
                 && segment.network.physical_network.as_ref() == Some(&self.switch.physical_network)
             {
                 self.vlans.extend(segment.network.segmentation_id.map(|vlan| (unit.key(), vlan)));

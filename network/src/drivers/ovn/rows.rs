@@ -20,6 +20,7 @@ pub enum Table {
     Nat,
     Policy,
     Qos,
+    Dns,
 }
 
 /// The columns that the driver writes, by OVSDB type. It leaves the others alone.
@@ -33,7 +34,7 @@ pub struct Schema {
 }
 
 impl Table {
-    pub const ALL: [Table; 12] = {
+    pub const ALL: [Table; 13] = {
         use Table::*;
         [
             Switch,
@@ -48,6 +49,7 @@ impl Table {
             Nat,
             Policy,
             Qos,
+            Dns,
         ]
     };
 
@@ -63,6 +65,7 @@ impl Table {
                 &["options"],
             ),
             Table::Dhcp => root("DHCP_Options", &["cidr"], &[], &["options"]),
+            Table::Dns => root("DNS", &[], &[], &["records"]),
             Table::PortGroup => root("Port_Group", &["name"], &[], &[]),
             Table::Acl => child("ACL", &["direction", "match", "action"], &["priority"], &[]),
             Table::Router => root("Logical_Router", &["name"], &["enabled"], &[]),
@@ -83,7 +86,9 @@ impl Table {
     /// The columns that list other rows.
     pub fn children(self) -> &'static [(&'static str, Table)] {
         match self {
-            Table::Switch => &[("ports", Table::SwitchPort), ("qos_rules", Table::Qos)],
+            Table::Switch => {
+                &[("ports", Table::SwitchPort), ("qos_rules", Table::Qos), ("dns_records", Table::Dns)]
+            }
             Table::PortGroup => &[("ports", Table::SwitchPort), ("acls", Table::Acl)],
             Table::Router => &[
                 ("ports", Table::RouterPort),

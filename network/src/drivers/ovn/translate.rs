@@ -1,12 +1,15 @@
-//! The pure mapping from resources to northbound rows. Names and descriptions that users choose never reach OVN.
+//! The pure mapping from resources to northbound rows. Of the text that users choose, only validated DNS names and
+//! DHCP options reach OVN.
 
 use std::collections::BTreeMap;
 
 use kodiak_host::{METADATA_ADDRESS, METADATA_MAC, chassis_hostname, metadata_port};
+use serde_json::json;
 
 use super::chassis::Gateways;
 use super::rows::{Options, Row, Table};
 use super::{dhcp, firewall};
+use crate::model::dns::Records;
 use crate::model::{
     FLOATING_IP, FixedIp, FloatingIp, Ipv6Mode, Link, Mac, Port, PortContext, ROUTER_GATEWAY, Router,
     Segment, Subnet, Unit,
@@ -14,7 +17,9 @@ use crate::model::{
 
 pub fn rows(unit: &Unit, gateways: &Gateways) -> Vec<Row> {
     match unit {
-        Unit::Network(segment) => network(segment),
+        Unit::Network(segment, records) => {
+            network(segment).into_iter().chain(dns(segment, records)).collect()
+        }
         Unit::SecurityGroup(group, rules) => firewall::group(&group.id, rules),
         Unit::Router(resource, links) => router(resource, links),
         // This port only reserves the address.
@@ -46,6 +51,18 @@ fn network(segment: &Segment) -> Vec<Row> {
     }
     rows.extend(segment.subnets.iter().map(|subnet| dhcp::for_subnet(network, subnet)));
     rows
+}
+
+/// With this row, OVN examines each DNS query of the network, whichever server it is sent to.
+fn dns(segment: &Segment, records: &Records) -> Option<Row> {
+    let forward = records.addresses.iter().map(|(name, addresses)| {
+        (name.clone(), addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" "))
+    });
+    let pairs: Vec<(String, String)> = forward.chain(records.reverse.clone()).collect();
+
+    let id = &segment.network.id;
+    let row = Row::new(Table::Dns.derived(id, "")).under(Table::Switch.of(id));
+    (!pairs.is_empty()).then(|| row.with("records", json!(["map", pairs])))
 }
 
 fn switch_port(port: &Port, segment: &Segment) -> Row {
