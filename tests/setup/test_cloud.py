@@ -98,8 +98,15 @@ def test_a_cloud_uses_the_operators_own_database(lan: Lan, tmp_path: Path) -> No
     assert "kept-outside" in names.stdout
     for machine in machines:
         assert "patroni" not in machine.run("ps", "-eo", "args").stdout
-    report = status(machines[2])
-    assert not report["database"]["managed"] and report["may_fail"]["without_outage"]["nodes"] == 0
+    # The database's machine is no node, so a node may fail. The missing standby is a finding.
+    report = wait_until(
+        "a node may fail",
+        lambda: status(machines[2]),
+        accept=lambda it: it["may_fail"]["without_outage"]["nodes"] == 1,
+        interval=2,
+    )
+    assert (report["database"]["managed"], report["database"]["primary"]) == (False, server.address)
+    assert "database-unprotected" in [finding["code"] for finding in report["findings"]]
 
 
 def test_the_first_machines_kit_rebuilds_another_machine(lan: Lan) -> None:

@@ -138,7 +138,8 @@ def test_servers_restart_exactly_where_the_status_says_so(lan: Lan, tmp_path: Pa
     [message] = wait_until(
         "one server is down",
         lambda: messages(status(first), "ha-server-down"),
-        accept=lambda it: len(it) == 1,
+        # A late heartbeat of a second host gives another reason for a moment.
+        accept=lambda it: len(it) == 1 and "most enabled hosts" not in it[0],
         interval=2,
     )
     print(first.kodiak("status", check=False).stdout, first.kodiak("server", "list").stdout)
