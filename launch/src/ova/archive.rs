@@ -7,7 +7,7 @@ use tar::{EntryType, Header, PaxExtensions};
 use super::{Data, file_name, invalid};
 use crate::{Error, Result};
 
-const BLOCK: u64 = 512;
+pub const BLOCK: u64 = 512;
 const CHECKSUM: std::ops::Range<usize> = 148..156;
 const MAX_HEADERS: usize = 1000;
 const MAX_EXTENDED_HEADER: u64 = 64 << 10;

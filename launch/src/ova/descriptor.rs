@@ -7,7 +7,7 @@ use super::{file_name, invalid};
 use crate::Result;
 
 /// Compute's limit.
-const MAX_DISKS: usize = 26;
+pub const MAX_DISKS: usize = 26;
 const MAX_ITEMS: usize = 500;
 
 /// Values of `ResourceType`, from CIM_ResourceAllocationSettingData.

@@ -1,6 +1,6 @@
 //! Imports an OVA, which is a tar archive with an OVF descriptor and disks, as a server.
 //!
-//! 1. [`Ova::open`] reads the descriptor.
+//! 1. [`Ova::open`] reads the descriptor. [`ProxmoxGuest`] takes the place of one.
 //! 2. [`Cloud::plan_import`](crate::Cloud::plan_import) chooses the hardware and lists what changes.
 //! 3. [`Cloud::import_ova`](crate::Cloud::import_ova) uploads the disks as images and creates the server.
 //! 4. [`Cloud::finish_import`](crate::Cloud::finish_import) waits for the server and deletes the images.
@@ -14,6 +14,7 @@ mod import;
 mod limits;
 mod manifest;
 mod plan;
+mod proxmox;
 mod xml;
 
 use std::fmt::Display;
@@ -23,6 +24,7 @@ use futures_util::stream::BoxStream;
 
 pub use import::{Imported, Upload};
 pub use plan::{DISK_BUSES, NIC_MODELS, Options, Plan};
+pub use proxmox::{ProxmoxDisk, ProxmoxGuest};
 
 use crate::{Error, Result};
 use archive::{Archive, Entry};
@@ -110,7 +112,7 @@ impl Ova {
 }
 
 fn invalid(reason: impl Display) -> Error {
-    Error::invalid(format!("Cannot import the OVA: {reason}."))
+    Error::invalid(format!("Cannot import the machine: {reason}."))
 }
 
 /// Makes text from the archive short and safe to print on a terminal.

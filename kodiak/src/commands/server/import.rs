@@ -1,4 +1,4 @@
-//! `kodiak server import`: creates a server from an OVA file.
+//! `kodiak server import`: creates a server from an OVA file or a Proxmox guest.
 
 use std::fs::File;
 use std::io::Read;
@@ -21,6 +21,7 @@ use reqwest::StatusCode;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
 
+use super::proxmox::{self, DiskFile};
 use crate::cloud_client::{CloudOptions, Session};
 use crate::prompt::Confirmation;
 
@@ -29,16 +30,20 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 const EXAMPLES: &str = "Examples:
   kodiak server import web.ova --dry-run
-  kodiak server import firewall.ova gateway --network outside --network inside";
+  kodiak server import firewall.ova gateway --network outside --network inside
+  kodiak server import 100.conf --disk scsi0=wiki.qcow2";
 
 /// See `kodiak server import --help`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Import {
-    /// The OVA file, or a pipe.
+    /// The OVA file or a pipe, or a Proxmox guest's `.conf` file.
     file: PathBuf,
     /// The server's name. Default: the exported machine's.
     name: Option<String>,
+    /// The file or block device of a Proxmox guest's disk. Default: a file beside the `.conf` file.
+    #[arg(long, value_name = "SLOT=FILE")]
+    disk: Vec<DiskFile>,
     /// Show the server and what is not carried over, check that the archive is complete, and import nothing.
     #[arg(long)]
     dry_run: bool,
@@ -79,9 +84,7 @@ pub fn run(arguments: Import) -> Result<()> {
 
 impl Import {
     async fn import(&self) -> Result<()> {
-        let file = File::open(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
-        let reader = Arc::new(Reader { size: file.metadata()?.len(), ..Reader::default() });
-        let mut ova = Ova::open(reader.clone().stream(file)).await?;
+        let (reader, mut ova) = self.open().await?;
         let session = Session::open(&self.cloud).await?;
         let cloud = session.cloud();
         let plan = cloud.plan_import(&mut ova, self.options()).await?;
@@ -109,12 +112,35 @@ impl Import {
         }
         if self.json {
             say!("{result:#}");
+        } else if self.dry_run && proxmox::is_config(&self.file) {
+            say!("Every disk can be read. Nothing was imported.");
         } else if self.dry_run {
             say!("The archive is complete. Nothing was imported.");
         } else {
             say!("{} is running. Open its console in the dashboard to check that it has booted.", plan.name);
         }
         Ok(())
+    }
+
+    async fn open(&self) -> Result<(Arc<Reader>, Ova)> {
+        proxmox::refuse_backup(&self.file)?;
+        if proxmox::is_config(&self.file) {
+            let (guest, files) = proxmox::open(&self.file, &self.disk)?;
+            let size = files.iter().map(|(length, _)| length).sum();
+            let reader = Arc::new(Reader { size, ..Reader::default() });
+            let disks =
+                files.into_iter().map(|(length, file)| (length, reader.clone().stream(file))).collect();
+            return Ok((reader, guest.with_disks(disks)?));
+        }
+
+        anyhow::ensure!(
+            self.disk.is_empty(),
+            "--disk is only for a Proxmox guest, whose file name must end in .conf"
+        );
+        let file = File::open(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
+        let reader = Arc::new(Reader { size: file.metadata()?.len(), ..Reader::default() });
+        let ova = Ova::open(reader.clone().stream(file)).await?;
+        Ok((reader, ova))
     }
 
     fn options(&self) -> Options {

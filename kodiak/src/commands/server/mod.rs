@@ -2,6 +2,7 @@
 
 mod actions;
 mod import;
+mod proxmox;
 mod view;
 
 use anyhow::Result;
@@ -20,7 +21,7 @@ pub use view::survival;
 pub enum ServerCommand {
     #[command(flatten)]
     Existing(Existing),
-    /// Create a server from an OVA file, as VMware and VirtualBox export it.
+    /// Create a server from an OVA file of VMware or VirtualBox, or from a Proxmox guest.
     Import(import::Import),
 }
 
