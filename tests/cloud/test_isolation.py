@@ -31,11 +31,14 @@ def sh(script):
 
 
 class ResolveEverything(socketserver.BaseRequestHandler):
-    """Responds to each DNS query with one A record for INTERNET."""
+    """Responds to each DNS query with one A record for INTERNET. Like the real DNS, it has no domain `internal`."""
 
     def handle(self):
         query, server = self.request
         question = query[12:query.index(0, 12) + 5]
+        if b"\x08internal\0" in question:
+            server.sendto(query[:2] + bytes.fromhex("81830001000000000000") + question, self.client_address)
+            return
         record = bytes.fromhex("c00c00010001000000000004") + socket.inet_aton(INTERNET)
         server.sendto(query[:2] + bytes.fromhex("81800001000100000000") + question + record, self.client_address)
 
@@ -115,6 +118,13 @@ def test_fixed_ips_are_private_to_a_network(guests):
     assert not delivers(other, ping, second)
     neighbour = f"arp -s {second.fixed_ip} {port_of(second).mac_address}"
     assert not delivers(other, f"{neighbour}; {ping}", second)
+
+
+@needs_root
+def test_names_are_private_to_a_project(guests):
+    first, second, other = guests
+    assert f"({second.fixed_ip})" in first.ssh("ping -c 1 second.internal")
+    assert "bad address" in other.run("ping -c 1 second.internal").stderr
 
 
 def test_a_floating_ip_admits_only_what_the_security_group_allows(guests):

@@ -86,7 +86,8 @@ def test_guests_on_different_hosts_talk_until_a_security_group_says_otherwise(cl
         return ping_status() == 0
 
     until(reaches_peer, "a ping between the hosts")
-    assert f"peer.internal ({peer.fixed_ip})" in web.ssh("ping -c 1 peer.internal")
+    # These hosts have no DNS server that could respond to the query for an IPv6 address.
+    assert f"peer.internal ({peer.fixed_ip})" in web.ssh("ping -4 -c 1 peer.internal")
     tenant.api.compute.remove_security_group_from_server(peer.id, "open")
     # 1 is the status of a ping without a reply. A failure of ssh has 255.
     until(lambda: ping_status() == 1, "the security group to stop the ping")
