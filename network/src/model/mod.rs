@@ -211,6 +211,7 @@ pub struct PortContext {
 
 /// A resource with everything that a mechanism driver needs to apply it.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "most units are ports, so a box would save nothing")]
 pub enum Unit {
     Network(std::sync::Arc<Segment>, dns::Records),
     SecurityGroup(SecurityGroup, Vec<SecurityRule>),

@@ -63,7 +63,7 @@ fn options(network: &Network, subnet: &Subnet) -> Options {
         routes.extend(subnet.gateway_ip.map(|gateway| format!("0.0.0.0/0,{gateway}")));
     }
     options.extend(subnet.gateway_ip.map(|gateway| ("router", gateway.to_string())));
-    options.extend(network.search_domain().map(|domain| ("domain_name", encode(Value::Text(domain.into())))));
+    options.extend(network.search_domain().map(|domain| ("domain_name", encode(Value::Text(domain)))));
     options.extend([
         ("server_id", METADATA_ADDRESS.to_string()),
         ("server_mac", METADATA_MAC.into()),
