@@ -1,4 +1,4 @@
-# Alert rules for Kodiak. They expect a scrape job named "kodiak". docs/install.md has the scrape configuration.
+# Alert rules for Kodiak. They expect a scrape job named "kodiak". docs/alert-rules.md has the scrape configuration.
 groups:
   # The findings of `kodiak status`. Each node reports those of the whole cluster.
   - name: kodiak-health
