@@ -53,6 +53,8 @@ ROUTES = [
     ("GET", "/audit/export", {}, 403),
     ("GET", "/health", {}, 403),
     ("GET", "/health?tab=sites", {}, 403),
+    ("GET", "/machines", {}, 403),
+    ("GET", "/machines/{id}", {}, 403),
     ("GET", "/overview", {}, 403),
     ("GET", "/activity", {}, 403),
     ("GET", "/activity?tab=failed", {}, 403),
@@ -129,7 +131,7 @@ def test_every_route_needs_a_login_and_the_permission(node, outsiders):
     node.cli("key", "revoke", key.access)
 
     for method, template, body, status in ROUTES:
-        path = template.format(**names)
+        path = template.replace("/machines/{id}", "/machines/local").format(**names)
         for client in (Client(node), logged_out, revoked):
             assert client.status(method, path, **body) == 401, (method, path)
         for client in refused:
