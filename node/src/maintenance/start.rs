@@ -43,12 +43,17 @@ impl Maintenance {
     /// Begins a maintenance that an operator must end. Returns what has not moved, and whether the node may stop.
     pub async fn start(&self, progress: Progress<'_>) -> Result<(Vec<String>, StopVerdict)> {
         let is_repeated = self.recorded() == Some(Phase::Maintenance);
+        if !is_repeated {
+            // A start that is refused must not cancel a reboot's handover or an end.
+            self.refuse_a_second_node().await?;
+        }
         self.exclusively(async {
             // The others must see the phase before this node reads theirs, or two could start at the same moment.
             self.set_phase(Some(Phase::Maintenance));
             let tentative = RestoresPhase(self);
             if !is_repeated {
-                self.refuse_a_second_node().await?;
+                let collision = "another node has started its maintenance at the same moment";
+                self.refuse_a_second_node().await.context(collision)?;
             }
             self.record(Some(UNTIL_ENDED))?;
             drop(tentative);
