@@ -180,6 +180,7 @@ impl Host {
         tokio::select! {
             () = self.keep_running(stop) => {}
             never = self.watch_ovn_version() => match never {},
+            never = self.follow_trunk() => match never {},
             () = openflow::serve(self), if self.0.settings.backend == Backend::Openflow && !self.is_idle() => {}
         }
     }
@@ -269,7 +270,7 @@ impl Host {
             .filter(|daemon| self.wants(*daemon) && daemon.process(&self.0.folder).is_none())
     }
 
-    fn is_complete(&self) -> bool {
+    pub(crate) fn is_complete(&self) -> bool {
         !self.has_new_stage()
             && self.0.configured.lock().is_some()
             && self.is_wanted()

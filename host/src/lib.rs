@@ -38,6 +38,7 @@ mod southbound;
 mod start_time;
 mod switch;
 mod system;
+mod trunk;
 mod tunnel;
 
 use std::net::Ipv4Addr;
@@ -55,6 +56,7 @@ pub use crate::ra_guard::RA_GUARD_DSCP;
 pub use crate::sandbox::Sandbox;
 pub use crate::settings::{Backend, Datapath, Role, Settings, SystemSettings};
 pub use crate::start_time::process_start_time;
+pub use crate::trunk::{LAN_PHYSICAL_NETWORK, LEASE_OPTION, LanFacts, Trunk};
 
 /// The name of the OVN chassis of the control node that runs the built-in OVN.
 pub const CHASSIS: &str = "kodiak";

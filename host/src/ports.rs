@@ -106,6 +106,7 @@ impl Host {
         if self.uses_bridges() {
             return bridge::unplug(self, port).await;
         }
+        self.forget_leases(port).await?;
         self.namespace()?.script("unplugging a tap", UNPLUG, &[&tap_name(port)]).await.map(drop)
     }
 

@@ -4,7 +4,8 @@ use crate::error::Result;
 use crate::ports::quoted;
 use crate::southbound::RELAY_SOCKET;
 use crate::{
-    Backend, Datapath, EXTERNAL_CIDR, EXTERNAL_GATEWAY, Host, PHYSICAL_NETWORK, chassis_hostname, process,
+    Backend, Datapath, EXTERNAL_CIDR, EXTERNAL_GATEWAY, Host, LAN_PHYSICAL_NETWORK, PHYSICAL_NETWORK,
+    chassis_hostname, process, trunk,
 };
 
 /// `ovs-vsctl` waits for a restarted ovs-vswitchd only if something changes, so this always writes the time.
@@ -49,6 +50,7 @@ impl Host {
                 .await?;
         }
         if self.settings().backend == Backend::Ovn {
+            self.configure_trunk_bridge().await?;
             self.configure_chassis().await?;
         }
         Ok(())
@@ -105,6 +107,11 @@ impl Host {
             }
             None => (String::new(), false),
         };
+        let lan = self.offers_lan().then(|| format!("{LAN_PHYSICAL_NETWORK}:{}", trunk::BRIDGE));
+        let mappings: Vec<String> =
+            Some(mappings).filter(|it| !it.is_empty()).into_iter().chain(lan).collect();
+        let gateway = is_gateway.then(|| "enable-chassis-as-gw".to_owned());
+        let options: Vec<String> = gateway.into_iter().chain(self.recorded_leases()).collect();
         let datapath = self.datapath().name();
         let mut keys = vec![
             ("ovn-remote", remote),
@@ -116,8 +123,8 @@ impl Host {
             // Tunnels then accept only packets for the tunnel address.
             ("ovn-set-local-ip", "true".into()),
             ("ovn-bridge-datapath-type", datapath.into()),
-            ("ovn-bridge-mappings", mappings),
-            ("ovn-cms-options", if is_gateway { "enable-chassis-as-gw" } else { "" }.into()),
+            ("ovn-bridge-mappings", mappings.join(",")),
+            ("ovn-cms-options", options.join(",")),
         ];
         if !self.runs_central_daemons() || self.has_ovn_failover() {
             // A Unix socket has no probe by default, but this one may lead to another machine.

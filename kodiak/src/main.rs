@@ -105,7 +105,7 @@ enum Command {
     Volume(commands::volume::VolumeCommand),
     /// Connect standard input and output to a floating IP's TCP port, as a proxy for ssh.
     Connect(commands::connect::Connect),
-    /// Use addresses of this machine's LAN as floating IPs.
+    /// Put servers, or their floating IPs, on this machine's LAN.
     #[command(subcommand)]
     Lan(commands::lan::LanCommand),
     /// Run a node in the foreground from a configuration file.

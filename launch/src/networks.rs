@@ -19,7 +19,7 @@ const ETHERNET_MTU: u32 = 1500;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum NetworkChoice {
-    /// The first of [`Cloud::networks`], or else a new one.
+    /// The first of [`Cloud::networks`], or else a new one. It is never the LAN.
     Default,
     /// A name or id.
     Named(String),
@@ -31,7 +31,7 @@ pub enum NetworkChoice {
 pub(crate) struct Network {
     #[serde(flatten)]
     pub named: Named,
-    project_id: String,
+    pub project_id: String,
     subnets: Vec<String>,
     pub shared: bool,
     #[serde(default, rename = "router:external")]
@@ -42,6 +42,9 @@ pub(crate) struct Network {
     /// OpenStack's Neutron lacks this.
     #[serde(default, rename = "kodiak:shared_overlay")]
     shared_overlay: bool,
+    /// Servers on it are directly on the machines' LAN.
+    #[serde(default, rename = "kodiak:lan")]
+    pub is_lan: bool,
     mtu: Option<u32>,
 }
 
@@ -70,7 +73,16 @@ pub(crate) struct Port {
     pub port_security_enabled: bool,
     #[serde(default)]
     pub security_groups: Vec<String>,
+    /// Its IPv4 address, if it has one yet, is from the LAN's DHCP server.
+    #[serde(default, rename = "kodiak:lan_dhcp")]
+    is_leased: bool,
     device_id: String,
+}
+
+impl Port {
+    pub fn awaits_lease(&self) -> bool {
+        self.is_leased && !self.fixed_ips.iter().any(|fixed| fixed.ip_address.is_ipv4())
+    }
 }
 
 #[derive(Deserialize)]
@@ -97,12 +109,21 @@ fn router_description(network: &str) -> String {
 impl Cloud {
     /// The networks that the project's servers can use, the best first.
     pub async fn networks(&self) -> Result<Vec<Named>> {
+        Ok(self.usable_networks().await?.into_iter().map(|network| network.named).collect())
+    }
+
+    /// The network of [`NetworkChoice::Default`], if it exists already.
+    pub async fn default_network(&self) -> Result<Option<Named>> {
+        Ok(self.usable_networks().await?.into_iter().find(|network| !network.is_lan).map(|it| it.named))
+    }
+
+    async fn usable_networks(&self) -> Result<Vec<Network>> {
         let mut all: Vec<Network> = self.list(NETWORK, "networks", &[("project_id", &self.project)]).await?;
         all.retain(|network| !network.shared);
         all.extend(self.list::<Network>(NETWORK, "networks", &[("shared", "true")]).await?);
         all.retain(|network| !network.subnets.is_empty());
-        all.sort_by_key(|it| (it.is_external, it.shared, it.named.name != DEFAULT_NAME));
-        Ok(all.into_iter().map(|network| network.named).collect())
+        all.sort_by_key(|it| (it.is_external, it.is_lan, it.shared, it.named.name != DEFAULT_NAME));
+        Ok(all)
     }
 
     pub(crate) async fn network(&self, id: &str) -> Result<Network> {
@@ -114,12 +135,10 @@ impl Cloud {
             NetworkChoice::Named(name) => {
                 Ok(Some(choose("network", name, self.networks().await?, |it| [&it.id, &it.name])?.id))
             }
-            NetworkChoice::Default if self.transport.offers(NETWORK) => {
-                match self.networks().await?.first() {
-                    Some(network) => Ok(Some(network.id.clone())),
-                    None => self.create_default_network().await.map(Some),
-                }
-            }
+            NetworkChoice::Default if self.transport.offers(NETWORK) => match self.default_network().await? {
+                Some(network) => Ok(Some(network.id)),
+                None => self.create_default_network().await.map(Some),
+            },
             NetworkChoice::Default | NetworkChoice::None => Ok(None),
         }
     }

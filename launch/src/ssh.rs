@@ -136,7 +136,7 @@ impl Cloud {
     /// The way in, or `None` if the server lacks an address or a security group for ssh.
     pub async fn login(&self, server: &Server) -> Result<Option<Login>> {
         for port in self.ports(&server.id).await? {
-            if !self.is_open(&port, Rule::admits_ssh).await? {
+            if port.awaits_lease() || !self.is_open(&port, Rule::admits_ssh).await? {
                 continue;
             }
             let (address, floating_ip) = match (self.floating_ip(&port).await?, port.fixed_ips.first()) {
@@ -147,6 +147,11 @@ impl Cloud {
             return Ok(Some(Login { user: self.login_user(server).await?, address, floating_ip }));
         }
         Ok(None)
+    }
+
+    /// Whether a port of the server has no address yet, because its guest has not asked the LAN's DHCP server.
+    pub async fn awaits_lease(&self, server: &str) -> Result<bool> {
+        Ok(self.transport.offers(NETWORK) && self.ports(server).await?.iter().any(Port::awaits_lease))
     }
 
     async fn login_user(&self, server: &Server) -> Result<String> {
@@ -182,7 +187,7 @@ impl Cloud {
             let body = json!({ "port": { "security_groups": port.security_groups } });
             self.send(Request::put(NETWORK, &["ports", &port.id], body)).await?;
         }
-        if self.floating_ip(&port).await?.is_some() {
+        if network.is_lan || self.floating_ip(&port).await?.is_some() {
             return Ok(());
         }
         let assigned = match self.route_out(&port.network_id).await? {
@@ -226,7 +231,7 @@ impl Cloud {
         if network.is_external {
             return Ok(!port.fixed_ips.first().is_some_and(|fixed| is_internal(fixed.ip_address)));
         }
-        Ok(!network.is_overlay() && (network.shared || !self.has_routers().await?))
+        Ok(network.is_lan || !network.is_overlay() && (network.shared || !self.has_routers().await?))
     }
 
     /// Refuses the built-in external network. Even with a LAN, its servers get internal addresses.

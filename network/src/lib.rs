@@ -61,7 +61,7 @@ pub struct Networks {
 }
 
 /// Migrates the database and opens the service. [`Networks::background`] must run as well.
-pub fn open(settings: Settings, given: Dependencies) -> BoxFuture<'static, Result<Networks>> {
+pub fn open(mut settings: Settings, given: Dependencies) -> BoxFuture<'static, Result<Networks>> {
     Box::pin(async move {
         settings.check()?;
         let (driver, backend) = (settings.primary(), given.host.backend_name());
@@ -69,6 +69,9 @@ pub fn open(settings: Settings, given: Dependencies) -> BoxFuture<'static, Resul
             return Err(Error::invalid(format!(
                 "[network] drivers starts with \"{driver}\", but [host] backend is \"{backend}\". Make them equal."
             )));
+        }
+        if driver == Driver::Ovn && given.host.settings().ovn.is_none() {
+            settings.physical_networks.entry(kodiak_host::LAN_PHYSICAL_NETWORK.into()).or_default();
         }
         given.db.migrate("network", store::MIGRATIONS).await?;
         let db = given.db.with_own_lock("network");
@@ -143,6 +146,18 @@ impl Networks {
             let mut db = self.db.write().await?;
             manager::set_lan(&mut db, &self.settings, lan).await?;
             self.commit(db).await
+        })
+    }
+
+    /// Creates the network on which servers are directly on the LAN, unless it exists. Returns its name.
+    pub fn ensure_lan_network<'a>(
+        &'a self,
+        facts: &'a kodiak_host::LanFacts,
+    ) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let mut db = self.db.write().await?;
+            let name = manager::lan_network::ensure(&mut db, &self.settings, facts).await?;
+            self.commit(db).await.map(|()| name)
         })
     }
 

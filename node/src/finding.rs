@@ -73,6 +73,7 @@ codes! {
     DATABASE_BACKUP_FAILING = "database-backup-failing", Degraded;
     STANDBY_UNREADY = "standby-unready", Degraded;
     BACKEND_DOWN = "backend-down", Degraded;
+    LAN_DISCONNECTED = "lan-disconnected", Degraded;
     HA_SERVER_DOWN = "ha-server-down", Degraded;
     SETTINGS_DIFFER = "settings-differ", Degraded;
     SETTINGS_NOT_APPLIED = "settings-not-applied", Degraded;

@@ -23,7 +23,7 @@ scsihw: virtio-scsi-single
 @pytest.fixture(scope="module")
 def node():
     with Sandbox() as sandbox:
-        node = sandbox.new_node().up("--devices", 1, "--services", "image,volume,compute")
+        node = sandbox.new_node().up("--devices", 1, "--services", "image,volume,compute,network")
         node.configure("compute", ram_allocation_ratio=100, cpu_allocation_ratio=100)
         yield node.configure("compute.hypervisor", driver="test").restart()
 
@@ -70,3 +70,26 @@ def test_a_missing_or_incomplete_disk_is_named_before_anything_is_uploaded(node,
     assert "--disk is only for" in refusal(config.with_name("vm.ova"), "--disk", f"scsi1={moved}")
     assert "zstd -dc 'it'\\''s.vma.zst' | vma extract - guest" in refusal("it's.vma.zst")
     assert node.glance(node.admin_token())("GET", "/images").json()["images"] == []
+
+
+def test_each_nic_keeps_its_mac_address_on_its_mapped_network(node, config):
+    config.write_text(CONFIG + "net1: e1000,macaddr=BC:24:11:00:00:02,bridge=vmbr0,tag=20\n")
+    neutron = Api(node.endpoints()["network"] + "/v2.0", {"X-Auth-Token": node.admin_token()})
+    lab = neutron("POST", "/networks", json={"network": {"name": "lab"}}).json()["network"]["id"]
+    neutron("POST", "/subnets", json={"subnet": {"network_id": lab, "cidr": "10.2.0.0/24", "ip_version": 4}})
+    mapped = ["--map-network", "vmbr0.20=lab", "--map-network", "vmbr0=private"]
+
+    def refusal(*options):
+        done = node.cli("server", "import", config, "refused", *options, "--yes", check=False)
+        assert done.returncode != 0 and "Uploading" not in done.stderr
+        return done.stderr
+
+    assert '"vmbr0" must be mapped' in refusal(*mapped[:2])
+    assert 'Its networks are: "vmbr0", "vmbr0.20"' in refusal("--map-network", "vmbr1=lab")
+    assert "1 MAC addresses for 2 NICs" in refusal(*mapped, "--mac", "02:00:00:00:00:01")
+
+    done = node.cli("server", "import", config, "kept", *mapped, "--keep-mac", "--yes", "--json")
+    ports = neutron("GET", f"/ports?device_id={json.loads(done.stdout)['id']}").json()["ports"]
+    is_on_lab = {port["mac_address"]: port["network_id"] == lab for port in ports}
+    assert is_on_lab == {"bc:24:11:00:00:01": False, "bc:24:11:00:00:02": True}
+    assert "bc:24:11:00:00:01 is in use" in refusal(*mapped, "--keep-mac")

@@ -7,7 +7,7 @@ import re
 import socket
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -22,24 +22,26 @@ BOOT_TIMEOUT = 400
 class GuestCloud:
     """The first machine has the guest, its volume, the routers, the database's primary and the address."""
 
-    def __init__(self, lan: Lan, folder: Path) -> None:
+    def __init__(self, lan: Lan, folder: Path, launch: Sequence[object] = ()) -> None:
+        """`launch` has further options for `kodiak launch`."""
         self.machines: list[Machine] = [new_machine(lan) for _ in range(3)]
         first, *others = self.machines
         printed = setup(first, "--hypervisor", "qemu", "--address", ADDRESS, "--lan", RANGE)
         self.client = Client(first, folder)
-        self._key = folder / "key"
+        self.key = folder / "key"
         self._laptop = {"HOME": str(folder), "XDG_CONFIG_HOME": str(folder / "config")}
         kodiak("login", *re.findall(r"kodiak login (\S+)", printed), **self._laptop)
 
-        self.address = self._launch()
+        self.address = self._launch(launch)
         wait_until("the guest answers", self.answers, BOOT_TIMEOUT, interval=1)
         for machine, line in zip(others, lines(printed), strict=True):
             setup(machine, line)
         wait_until_protected(first)
 
-    def _launch(self) -> str:
+    def _launch(self, extra: Sequence[object]) -> str:
         catalog = self.client.log_in(ADDRESS)
         self._compute = catalog["compute"]
+        self._network = catalog["network"]
         flavor = {"name": "test", "ram": 128, "vcpus": 1, "disk": 1}
         self.client.call("POST", f"{catalog['compute']}/flavors", json={"flavor": flavor})
         about = {"name": "guest", "disk_format": "qcow2", "container_format": "bare"}
@@ -51,10 +53,18 @@ class GuestCloud:
             headers={"Content-Type": "application/octet-stream"},
         )
 
-        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self._key)
-        options = ["--ha", "--flavor", "test", "--key", f"{self._key}.pub", "--json"]
-        [server] = json.loads(kodiak("launch", *options, "guest", "web", **self._laptop).stdout)
+        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
+        options = ["--ha", "--flavor", "test", "--key", f"{self.key}.pub", "--json", *extra]
+        [server] = json.loads(self.kodiak("launch", *options, "guest", "web"))
         return str(server["address"])
+
+    def kodiak(self, *arguments: object) -> str:
+        """Runs a command on the administrator's own computer."""
+        return kodiak(*arguments, **self._laptop).stdout
+
+    def network(self, method: str, path: str, **options: Any) -> Any:
+        response = self.client.call(method, f"{self._network}/v2.0{path}", **options)
+        return response.json() if response.content else None
 
     def compute(self, method: str, path: str, **options: Any) -> Any:
         headers = {"OpenStack-API-Version": "compute 2.96"}
@@ -106,7 +116,7 @@ class GuestCloud:
 
     def ssh(self, command: str) -> str:
         options = ["-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", "-oBatchMode=yes", "-F/dev/null"]
-        return run("ssh", *options, "-i", self._key, f"root@{self.address}", command).stdout
+        return run("ssh", *options, "-i", self.key, f"root@{self.address}", command).stdout
 
 
 class Writer:

@@ -39,6 +39,8 @@ pub struct Network {
     #[serde(default)]
     pub port_security_enabled: bool,
     pub subnets: Vec<String>,
+    #[serde(default, rename = "kodiak:lan")]
+    pub is_lan: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -92,6 +94,9 @@ pub struct Port {
     pub revision_number: i64,
     /// `None` if the network driver has no DNS.
     pub dns_name: Option<String>,
+    /// Its IPv4 address, if it has one yet, is from the LAN's DHCP server.
+    #[serde(default, rename = "kodiak:lan_dhcp")]
+    pub is_leased: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -152,6 +157,9 @@ pub fn port_fields(new: &NewPort) -> Value {
     let mut fields = json!({ "network_id": new.network });
     if let Some(address) = new.address {
         fields["fixed_ips"] = json!([{ "ip_address": address }]);
+    }
+    if let Some(mac) = &new.mac {
+        fields["mac_address"] = json!(mac);
     }
     if !new.security_groups.is_empty() {
         fields["security_groups"] = json!(new.security_groups);

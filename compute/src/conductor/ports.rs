@@ -37,7 +37,7 @@ fn while_bound(server: &Server, fields: &Value) -> impl Fn(&Port) -> Result<Opti
     |port| Ok((port.device_id == *server.id).then(|| fields.clone()))
 }
 
-fn address(fixed: &FixedIp, subnet: &Subnet) -> Address {
+fn address(fixed: &FixedIp, subnet: &Subnet, network: &Network) -> Address {
     let method: String =
         match (subnet.ipv6_address_mode.as_deref(), fixed.ip_address.is_ipv4(), subnet.enable_dhcp) {
             (Some(mode), _, _) => format!("ipv6_{mode}"),
@@ -49,7 +49,9 @@ fn address(fixed: &FixedIp, subnet: &Subnet) -> Address {
     let mut dns = subnet.dns_nameservers.clone();
     if dns.is_empty() && method == "ipv4" {
         // The resolver that DHCP would have offered.
-        dns.push(kodiak_host::EXTERNAL_DNS.to_string());
+        let resolver =
+            if network.is_lan { subnet.gateway_ip } else { Some(kodiak_host::EXTERNAL_DNS.into()) };
+        dns.extend(resolver.map(|address| address.to_string()));
     }
     Address {
         ip: fixed.ip_address,
@@ -116,11 +118,18 @@ impl Conductor {
         let network = network.ok_or_else(|| Error::not_found("network", &*port.network_id))?;
         let subnets: Vec<&str> = port.fixed_ips.iter().map(|fixed| &*fixed.subnet_id).collect();
         let subnets: Vec<Subnet> = networks.having("id", &subnets).await?;
-        let describe =
-            |fixed| Some(address(fixed, subnets.iter().find(|subnet| subnet.id == fixed.subnet_id)?));
+        let describe = |fixed| {
+            Some(address(fixed, subnets.iter().find(|subnet| subnet.id == fixed.subnet_id)?, &network))
+        };
         Ok(BoundPort {
             addresses: port.fixed_ips.iter().filter_map(describe).collect(),
-            nic: Nic { port: port.id, network: network.id, mac: port.mac_address, mtu: network.mtu },
+            nic: Nic {
+                port: port.id,
+                network: network.id,
+                mac: port.mac_address,
+                mtu: network.mtu,
+                is_leased: port.is_leased,
+            },
             network_name: network.name,
         })
     }

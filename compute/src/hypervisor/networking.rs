@@ -65,7 +65,11 @@ impl Networking {
         if self.driver == Driver::Xen {
             xen::create_bridge(&self.host, nic).await?;
         }
-        self.host.plug(&tap(guest, nic), nic.mtu).await.map_err(from_host)
+        self.host.plug(&tap(guest, nic), nic.mtu).await.map_err(from_host)?;
+        if nic.is_leased {
+            self.host.watch_leases(&nic.port, &nic.mac).await.map_err(from_host)?;
+        }
+        Ok(())
     }
 
     async fn listen(&self, listeners: &mut Listeners, network: &NetworkId) -> Result<()> {

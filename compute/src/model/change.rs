@@ -114,7 +114,10 @@ impl Change {
             Change::VolumeDisconnected(id) => {
                 set(details.volume(&id), |it| (it.attachment, it.connection) = (None, None));
             }
-            Change::PortBound(id, port) => set(details.nic(&id), |it| it.port = Some(port)),
+            Change::PortBound(id, port) => {
+                server.config_drive |= port.nic.is_leased && server.launched_at.is_none();
+                set(details.nic(&id), |it| it.port = Some(port));
+            }
             Change::Unplugged(id, unplugged) => {
                 set(details.volume(&id), |it| it.unplugged = unplugged);
                 set(details.nic(&id), |it| it.unplugged = unplugged);

@@ -125,6 +125,8 @@ pub enum PortSource {
 pub struct NewPort {
     pub network: NetworkId,
     pub address: Option<IpAddr>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mac: Option<String>,
     /// Ids. Empty means the project's default group.
     pub security_groups: Vec<String>,
     /// An administrator asked for it, so the project need not have access to the network.

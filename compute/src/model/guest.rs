@@ -153,6 +153,9 @@ pub struct Nic {
     pub network: NetworkId,
     pub mac: String,
     pub mtu: u32,
+    /// The guest gets its IPv4 address from the LAN's DHCP server, and has no route to the metadata service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_leased: bool,
 }
 
 /// A change to a guest. Repeating a command, whole or after an interruption, gives the same result.

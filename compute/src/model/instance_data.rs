@@ -156,7 +156,18 @@ fn network_data(server: &Server) -> NetworkData<'_> {
     let mut data = NetworkData::default();
     for (number, port) in server.details.nics.iter().filter_map(NicMapping::plugged).enumerate() {
         let (BoundPort { nic, .. }, link) = (port, format!("link{number}"));
-        for address in &port.addresses {
+        if nic.is_leased {
+            let id = format!("network{}", data.networks.len());
+            let link = link.clone();
+            data.networks.push(Network {
+                id,
+                r#type: "ipv4_dhcp",
+                link,
+                network_id: &nic.network,
+                fixed: None,
+            });
+        }
+        for address in port.addresses.iter().filter(|address| !(nic.is_leased && address.ip.is_ipv4())) {
             data.networks.push(Network {
                 id: format!("network{}", data.networks.len()),
                 r#type: &address.method,

@@ -58,6 +58,7 @@ struct Options {
     store: Store,
     flavors: Vec<Flavor>,
     networks: Vec<kodiak_launch::Named>,
+    default_network: Option<kodiak_launch::Named>,
     keys: Vec<Listed>,
     groups: Vec<Named>,
 }
@@ -168,6 +169,7 @@ impl Options {
             store,
             flavors,
             networks,
+            default_network: cloud.default_network().await?,
             keys,
             groups,
         })
@@ -270,19 +272,26 @@ impl Options {
         ]
     }
 
+    fn has_other_networks(&self) -> bool {
+        self.networks.len() > usize::from(self.default_network.is_some())
+    }
+
     fn network_fields(&self) -> [Field; 3] {
         let label =
             |it: &kodiak_launch::Named| if it.name.is_empty() { it.id.clone() } else { it.name.clone() };
         let existing = self.networks.iter().map(|it| Choice::new(&it.id, label(it)));
         // It stays valid if another launch creates the network while this form is open.
-        let automatic =
-            if self.networks.is_empty() { t("A new network with a router") } else { t("Default network") };
+        let automatic = if self.default_network.is_none() {
+            t("A new network with a router")
+        } else {
+            t("Default network")
+        };
         let network = Field::select("network", t("Network"), existing.chain([Choice::new(NEW, automatic)]))
             .optional()
-            .value(self.networks.first().map_or(NEW, |it| &it.id));
+            .value(self.default_network.as_ref().map_or(NEW, |it| &it.id));
         let default_group = self.groups.iter().find(|group| group.name == "default");
         [
-            if self.networks.len() > 1 { network } else { network.advanced() },
+            if self.has_other_networks() { network } else { network.advanced() },
             Field::check("ssh", t("Reachable by SSH"), true)
                 .hint(t("Opens port 22 and assigns a floating IP. A network without a router gets one.")),
             Field::checks("groups", t("Security groups"), self.groups.iter().map(Choice::from).collect())

@@ -10,11 +10,11 @@ use super::{DEVICE, Lan};
 use crate::error::{Error, Result};
 use crate::{Host, process};
 
-async fn ip(arguments: &[&str]) -> Result<String> {
+pub(crate) async fn ip(arguments: &[&str]) -> Result<String> {
     process::run("ip", process::command("ip").args(arguments)).await
 }
 
-async fn list(arguments: &[&str]) -> Result<Vec<Value>> {
+pub(crate) async fn list(arguments: &[&str]) -> Result<Vec<Value>> {
     let output = ip(&[&["-json", "-details"], arguments].concat()).await?;
     serde_json::from_str(&output).map_err(|error| Error::program("ip", format!("unexpected output: {error}")))
 }
@@ -31,13 +31,13 @@ pub(super) async fn addresses() -> Result<Vec<Ipv4Net>> {
         .collect())
 }
 
-pub(super) async fn gateways() -> Result<Vec<Ipv4Addr>> {
+pub(crate) async fn gateways() -> Result<Vec<Ipv4Addr>> {
     let routes = list(&["-4", "route", "show", "default"]).await?;
     Ok(routes.iter().filter_map(|route| route["gateway"].as_str()?.parse().ok()).collect())
 }
 
 /// Describes an interface that can carry the LAN.
-pub(super) async fn find(interface: &str) -> Result<Value> {
+pub(crate) async fn find(interface: &str) -> Result<Value> {
     let device = list(&["link", "show"]).await?.into_iter().find(|device| device["ifname"] == interface);
     let problem = match &device {
         None => "does not exist; `ip link` lists the interfaces".into(),
@@ -87,9 +87,13 @@ impl Host {
 
     /// Whether the namespace has its device on the LAN. `None` while there is no namespace.
     pub(super) fn is_on_lan(&self) -> Option<bool> {
+        self.has_device(DEVICE)
+    }
+
+    pub(crate) fn has_device(&self, name: &str) -> Option<bool> {
         let devices =
             std::fs::read_to_string(format!("/proc/{}/net/dev", self.private_member()?.pid)).ok()?;
-        Some(devices.lines().any(|line| line.trim_start().split(':').next() == Some(DEVICE)))
+        Some(devices.lines().any(|line| line.trim_start().split(':').next() == Some(name)))
     }
 
     /// Connects a running namespace to `interface`, if its LAN is configured there. It needs `CAP_NET_ADMIN`, and is

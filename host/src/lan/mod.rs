@@ -6,7 +6,7 @@
 
 mod arp;
 mod failover;
-mod link;
+pub(crate) mod link;
 
 use std::net::Ipv4Addr;
 

@@ -12,8 +12,11 @@ use kodiak_node::progress::Progress;
 use reqwest::StatusCode;
 use serde_json::json;
 
+use super::ssh::wait_for_lease;
 use crate::cloud_client::{CloudOptions, Session, read_file, read_text};
 
+/// How long a guest on the LAN may take to boot and get its address.
+const LEASE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(120);
 /// The keys that ssh offers without being told, the preferred one first.
 const DEFAULT_KEYS: [&str; 5] = ["id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk"];
 
@@ -208,6 +211,9 @@ impl Launch {
             other => other.with_context(|| {
                 format!("{name} is running, but not reachable; `kodiak ssh --allow` tries again")
             })?,
+        }
+        if allows_ssh && let Err(error) = wait_for_lease(cloud, server, LEASE_TIMEOUT).await {
+            complain(format_args!("Warning: {error}"));
         }
         let login = cloud.login(&cloud.server(&server.id).await?).await?;
         match &login {

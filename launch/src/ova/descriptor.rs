@@ -35,10 +35,19 @@ pub struct Machine {
     pub system: String,
     /// The boot disk is first. There is at least one.
     pub disks: Vec<Disk>,
-    /// The model of each NIC, in lower case.
-    pub nics: Vec<String>,
+    pub nics: Vec<Nic>,
     /// Sentences about what no server can have.
     pub losses: Vec<String>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Nic {
+    /// In lower case.
+    pub model: String,
+    /// The network or bridge that it was connected to. It may be empty.
+    pub network: String,
+    /// As the source spells it. It may be empty.
+    pub mac: String,
 }
 
 pub struct Disk {
@@ -90,15 +99,19 @@ fn model(item: &Element) -> String {
     or(item.field("ResourceSubType"), "unknown").to_lowercase()
 }
 
-/// VirtualBox names a virtio NIC only in its own section.
-fn nics(system: &Element, items: &[&Element]) -> Vec<String> {
+/// VirtualBox names a virtio NIC and the MAC addresses only in its own section.
+fn nics(system: &Element, items: &[&Element]) -> Vec<Nic> {
     let mut adapters = system.all("Adapter").into_iter().filter(|it| it.attribute("enabled") == "true");
-    let mut models = Vec::new();
-    for nic in of_type(items, &[resource::NIC]) {
-        let adapter = adapters.next().map_or("", |it| it.attribute("type"));
-        models.push(or(nic.field("ResourceSubType"), or(adapter, "unknown")).to_lowercase());
-    }
-    models
+    let missing = Element::default();
+    let describe = |item: &Element| {
+        let adapter = adapters.next().unwrap_or(&missing);
+        Nic {
+            model: or(item.field("ResourceSubType"), or(adapter.attribute("type"), "unknown")).to_lowercase(),
+            network: item.field("Connection").to_owned(),
+            mac: or(item.field("Address"), adapter.attribute("MACAddress")).to_owned(),
+        }
+    };
+    of_type(items, &[resource::NIC]).into_iter().map(describe).collect()
 }
 
 fn of_type<'a>(items: &[&'a Element], kinds: &[&str]) -> Vec<&'a Element> {

@@ -112,8 +112,8 @@ impl Cloud {
             mappings.push(mapping);
         }
         let mut networks = Vec::new();
-        for choice in &plan.networks {
-            networks.extend(self.choose_network(choice).await?.map(|id| json!({ "uuid": id })));
+        for nic in &plan.networks {
+            networks.extend(self.choose_network(&nic.network).await?.map(|id| nic.request(&id)));
         }
         let flavor = match &plan.flavor_id {
             Some(id) => id.clone(),

@@ -13,6 +13,7 @@ mod descriptor;
 mod import;
 mod limits;
 mod manifest;
+mod nics;
 mod plan;
 mod proxmox;
 mod xml;

@@ -5,9 +5,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::descriptor::Machine;
+use super::nics::PlannedNic;
 use super::{Ova, invalid};
-use crate::api::{COMPUTE, NETWORK, Request, VOLUME, choose, unless};
-use crate::{Cloud, Error, Flavor, NetworkChoice, Result};
+use crate::api::{COMPUTE, Request, VOLUME, choose, unless};
+use crate::{Cloud, Error, Flavor, Result};
 
 /// The values of [`Options::disk_bus`].
 pub const DISK_BUSES: &[&str] = &["sata", "ide", "scsi", "virtio"];
@@ -29,6 +30,12 @@ pub struct Options {
     pub flavor: Option<String>,
     /// The network of each NIC, by name or id. Default: the first NIC joins the project's network.
     pub networks: Option<Vec<String>>,
+    /// Replaces `networks`: pairs of a network of the exported machine, and the name or id of the one that replaces it.
+    pub network_map: Vec<(String, String)>,
+    /// Whether each NIC keeps the MAC address that the descriptor gives it.
+    pub keeps_macs: bool,
+    /// The MAC address of each NIC, in the place of the descriptor's.
+    pub macs: Vec<String>,
     /// One of [`DISK_BUSES`].
     pub disk_bus: Option<String>,
     /// One of [`NIC_MODELS`].
@@ -66,7 +73,7 @@ pub struct Plan {
     #[serde(skip)]
     pub(super) flavor_id: Option<String>,
     #[serde(skip)]
-    pub(super) networks: Vec<NetworkChoice>,
+    pub(super) networks: Vec<PlannedNic>,
     #[serde(skip)]
     pub(super) options: Options,
 }
@@ -82,10 +89,11 @@ struct Candidate {
 }
 
 impl Plan {
-    fn new(machine: &Machine, options: Options, networks: Vec<NetworkChoice>) -> Result<Plan> {
+    fn new(machine: &Machine, options: Options, networks: Vec<PlannedNic>) -> Result<Plan> {
         let mut changes = Vec::new();
         let disk_bus = disk_bus(machine, &options, &mut changes)?;
         let nic_model = nic_model(machine, &options, networks.len(), &mut changes)?;
+        changes.extend(super::nics::changes(machine, &networks));
         if machine.uefi {
             changes.push("UEFI boot entries and keys are reset. The disk needs EFI/BOOT/BOOTX64.EFI.".into());
         }
@@ -168,21 +176,14 @@ fn nic_model(
     count: usize,
     changes: &mut Vec<String>,
 ) -> Result<String> {
-    let first = machine.nics.first().map_or("", String::as_str);
+    let first = machine.nics.first().map_or("", |nic| &nic.model);
     let has_driver = HAS_VIRTIO.iter().any(|name| machine.system.contains(name));
     let is_paravirtual = first.contains("virtio") || (first == "vmxnet3" && has_driver);
     let model =
         chosen(options.nic_model.as_deref(), if is_paravirtual { "virtio" } else { "e1000" }, NIC_MODELS)?;
-    if let Some(old) = machine.nics.iter().take(count).find(|old| old.trim_end_matches("-net") != model) {
+    let mut models = machine.nics.iter().take(count).map(|nic| &nic.model);
+    if let Some(old) = models.find(|old| old.trim_end_matches("-net") != model) {
         changes.push(format!("The {old} NIC becomes {model}."));
-    }
-    if count > 0 {
-        changes
-            .push("MAC and IP addresses change, and interface names may. The guest should use DHCP.".into());
-    }
-    if count < machine.nics.len() {
-        let all = machine.nics.len();
-        changes.push(format!("The server gets {count} of {all} NICs. You can attach more networks later."));
     }
     Ok(model)
 }
@@ -194,16 +195,7 @@ impl Cloud {
             return Err(invalid("its disks become volumes, and this cloud has no volume service"));
         }
         let machine = &ova.machine;
-        let networks: Vec<NetworkChoice> = match &options.networks {
-            Some(names) => names.iter().cloned().map(NetworkChoice::Named).collect(),
-            None if machine.nics.is_empty() || !self.transport.offers(NETWORK) => Vec::new(),
-            None => vec![NetworkChoice::Default],
-        };
-        if options.networks.is_some() {
-            for network in &networks {
-                self.choose_network(network).await?;
-            }
-        }
+        let networks = self.plan_nics(machine, &options).await?;
         if let Some(wanted) = &options.volume_type {
             let types: Vec<crate::Named> =
                 self.fetch(Request::get(VOLUME, &["types"]), "volume_types").await?;
@@ -228,6 +220,12 @@ impl Cloud {
         Ok(plan)
     }
 
+    /// Asks for something that only administrators may see.
+    pub(super) async fn is_administrator(&self) -> Result<bool> {
+        let services = self.send(Request::get(COMPUTE, &["os-services"])).await;
+        Ok(unless(StatusCode::FORBIDDEN, services)?.is_some())
+    }
+
     /// Returns `None` if no flavor matches exactly and the user can create one.
     async fn closest_flavor(&self, plan: &Plan) -> Result<Option<Flavor>> {
         let mut candidates: Vec<Candidate> = self.list(COMPUTE, "flavors", &[]).await?;
@@ -243,9 +241,7 @@ impl Cloud {
         if smallest.as_ref().is_some_and(|it| it.vcpus == plan.vcpus && it.ram == plan.memory_mib) {
             return Ok(smallest);
         }
-        // Like creating a flavor, this is for administrators.
-        let services = self.send(Request::get(COMPUTE, &["os-services"])).await;
-        if unless(StatusCode::FORBIDDEN, services)?.is_some() {
+        if self.is_administrator().await? {
             return Ok(None);
         }
         smallest.map(Some).ok_or_else(|| {

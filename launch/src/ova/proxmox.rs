@@ -7,7 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tar::Header;
 
 use super::archive::{Archive, BLOCK};
-use super::descriptor::{Disk, MAX_DISKS, Machine};
+use super::descriptor::{Disk, MAX_DISKS, Machine, Nic};
 use super::manifest::Manifest;
 use super::{Data, Ova, invalid, printable};
 use crate::Result;
@@ -147,12 +147,19 @@ impl Config {
         }
     }
 
-    fn nics(&self) -> Vec<String> {
-        let model = |value: &str| {
+    fn nics(&self) -> Vec<Nic> {
+        let describe = |value: &str| {
             let first = value.split([',', '=']).next().unwrap_or_default();
-            printable(property(value, "model").unwrap_or(first))
+            let model = property(value, "model").unwrap_or(first);
+            let bridge = property(value, "bridge").unwrap_or_default();
+            let tag = property(value, "tag").map(|tag| format!(".{tag}")).unwrap_or_default();
+            Nic {
+                model: printable(model),
+                network: printable(&format!("{bridge}{tag}")),
+                mac: printable(property(value, "macaddr").or(property(value, model)).unwrap_or_default()),
+            }
         };
-        self.numbered("net").into_iter().map(|(_, value)| model(value)).collect()
+        self.numbered("net").into_iter().map(|(_, value)| describe(value)).collect()
     }
 
     fn system(&self) -> &'static str {
@@ -295,7 +302,7 @@ scsi3: local-lvm:vm-100-disk-3,size=1G
 
         assert_eq!((machine.name.as_str(), machine.vcpus, machine.memory_mib), ("wiki", 4, 2048));
         assert!(machine.uefi && machine.secure_boot && machine.system == "windows");
-        assert_eq!(machine.nics, ["virtio"]);
+        assert_eq!(Vec::from_iter(machine.nics.iter().map(|nic| &nic.model)), ["virtio"]);
         assert_eq!(machine.losses, ["These devices are left out: ide2, unused0."]);
         let found: Vec<_> = disks.iter().map(|it| (&*it.slot, &*it.volume, it.size >> 30)).collect();
         assert_eq!(

@@ -42,6 +42,7 @@ const EXTENSIONS: &[(&str, &str)] = &[
     ("quota-check-limit", "Checking new quota limits against usage"),
     ("quota_details", "Quota usage"),
     ("quotas", "Quotas"),
+    ("rbac-policies", "Sharing a network with one project"),
     ("revision-if-match", "If-Match on revision numbers"),
     ("router", "Routers and floating IPs"),
     ("security-group", "Security groups"),

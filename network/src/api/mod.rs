@@ -27,7 +27,7 @@ pub use unseen::{Unseen, hide_unseen};
 use crate::Networks;
 use crate::manager::{Actor, security_groups};
 use crate::model::{
-    Feature, FloatingIp, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
+    Feature, FloatingIp, Network, Port, RbacPolicy, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
 };
 use crate::store;
 
@@ -77,6 +77,8 @@ pub fn routes() -> Routes<Networks> {
             "security_group_rule",
             crud::list::<SecurityRule>
         ))
+        .and(immutable!(RbacPolicy, "rbac-policies", "rbac_policy", crud::list::<RbacPolicy>))
+        .put("/v2.0/rbac-policies/{id}", "update_rbac_policy", crud::update::<RbacPolicy>)
         .and(port_checks::routes())
         .and(routers::routes())
         .and(ssh::routes())

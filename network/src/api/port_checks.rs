@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 
 use super::crud::take_project;
 use super::without_nul;
-use crate::Networks;
-use crate::manager::{Actor, Managed, parse};
+use crate::manager::{Actor, Managed, lan_network, parse};
 use crate::model::{Meta, Port, invalid};
+use crate::{Networks, store};
 
 /// 100 servers with 8 ports each. The check holds the write lock.
 const MAX_PORTS: usize = 800;
@@ -54,6 +54,10 @@ async fn check(
             match Port::create(&mut db, &actor, Meta::new(&project_id, ""), port.clone()).await {
                 Err(error) if count >= min_count && error.status().is_client_error() => {
                     return Ok(Json(json!({ "count": count })));
+                }
+                Ok(created) if count == 0 => {
+                    let network = store::get(&mut db, &created.network_id).await?;
+                    lan_network::check_bindable(&mut db, &network).await?;
                 }
                 created => drop(created?),
             }

@@ -13,7 +13,9 @@ use kodiak_service::context::{Gate, Scope};
 use kodiak_service::policy::Target;
 
 use crate::Networks;
-use crate::model::{FloatingIp, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool};
+use crate::model::{
+    FloatingIp, Network, Port, RbacPolicy, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
+};
 use crate::store::{self, Persistent};
 
 /// The state of [`hide_unseen`].
@@ -60,6 +62,7 @@ impl Lookup {
             "floatingips" => self.find::<FloatingIp>("get_floatingip").await,
             "security-groups" => self.find::<SecurityGroup>("get_security_group").await,
             "security-group-rules" => self.find::<SecurityRule>("get_security_group_rule").await,
+            "rbac-policies" => self.find::<RbacPolicy>("get_rbac_policy").await,
             _ => Ok(()),
         }
     }

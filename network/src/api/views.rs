@@ -98,6 +98,9 @@ pub struct NetworkView {
     /// Tells the users of a shared network, who cannot see its type, that only a router leads into it.
     #[serde(rename = "kodiak:shared_overlay", skip_serializing_if = "std::ops::Not::not")]
     is_shared_overlay: bool,
+    /// Tells them that servers are directly on the machines' LAN.
+    #[serde(rename = "kodiak:lan", skip_serializing_if = "std::ops::Not::not")]
+    is_lan: bool,
     #[serde(flatten)]
     provider: Option<Provider>,
 }
@@ -119,16 +122,21 @@ impl Viewed for Network {
     async fn views(db: &mut Connection, actor: &Actor, items: Vec<Network>) -> Result<Vec<NetworkView>> {
         let subnets = store::subnets_of(db, &ids(&items)).await?;
         let mut subnets = grouped(subnets.into_iter().map(|subnet| (subnet.network_id, subnet.id)));
+        let policies = store::policies_of(db, &ids(&items)).await?.into_iter();
+        let granted: BTreeSet<NetworkId> =
+            policies.filter(|it| actor.scope() == Some(&it.target_project)).map(|it| it.network_id).collect();
+        let is_shared = |network: &Network| network.shared || granted.contains(&network.id);
         let view = |network: Network| NetworkView {
             status: Status::Active,
             admin_state_up: network.admin_state_up,
-            shared: network.shared,
+            shared: is_shared(&network),
             is_external: network.is_external,
             mtu: network.mtu,
             port_security_enabled: network.port_security_enabled,
             subnets: subnets.remove(&network.id).unwrap_or_default(),
             dns_domain: actor.settings.supports(Feature::Dns).then(|| network.dns_domain.clone()),
-            is_shared_overlay: network.shared
+            is_lan: network.is_lan(),
+            is_shared_overlay: is_shared(&network)
                 && matches!(network.network_type, NetworkType::Geneve | NetworkType::Vxlan),
             provider: actor.may("get_network:provider", network.project()).then_some(Provider {
                 network_type: network.network_type,
@@ -136,6 +144,32 @@ impl Viewed for Network {
                 segmentation_id: network.segmentation_id,
             }),
             standard: Standard::new(&network.id, network.meta),
+        };
+        Ok(items.into_iter().map(view).collect())
+    }
+}
+
+#[derive(Serialize)]
+pub struct RbacPolicyView {
+    #[serde(flatten)]
+    standard: Standard,
+    object_type: &'static str,
+    object_id: NetworkId,
+    action: &'static str,
+    target_tenant: String,
+}
+
+#[async_trait]
+impl Viewed for RbacPolicy {
+    type View = RbacPolicyView;
+
+    async fn views(_: &mut Connection, _: &Actor, items: Vec<RbacPolicy>) -> Result<Vec<RbacPolicyView>> {
+        let view = |policy: RbacPolicy| RbacPolicyView {
+            standard: Standard::unnamed(&policy.id, policy.meta),
+            object_type: RbacPolicy::OBJECT_TYPE,
+            object_id: policy.network_id,
+            action: RbacPolicy::ACTION,
+            target_tenant: policy.target_project,
         };
         Ok(items.into_iter().map(view).collect())
     }
@@ -222,6 +256,8 @@ pub struct PortView {
     #[serde(flatten)]
     details: PortDetails,
     fixed_ips: Vec<FixedIp>,
+    #[serde(rename = "kodiak:lan_dhcp", skip_serializing_if = "std::ops::Not::not")]
+    is_leased: bool,
     port_security_enabled: bool,
     security_groups: Vec<SecurityGroupId>,
     allowed_address_pairs: Vec<AddressPair>,
@@ -348,6 +384,7 @@ impl Viewed for Port {
             binding: actor.may("get_port:binding", port.project()).then(|| Binding::new(actor, &port)),
             standard: Standard::new(&port.id, port.meta),
             fixed_ips: port.fixed_ips.0,
+            is_leased: port.is_leased,
             port_security_enabled: port.port_security_enabled,
             security_groups: port.security_groups.0,
             allowed_address_pairs: port.allowed_address_pairs.0,

@@ -44,7 +44,8 @@ pub async fn choose_mac(db: &mut Write, network: &NetworkId, requested: Option<M
 /// Gives the port one address of each IP version that the network has.
 pub async fn assign_default(db: &mut Write, segment: &Segment, port: &mut Port) -> Result<()> {
     for version in [4, 6] {
-        if version == 4 || port.device_owner != FLOATING_IP {
+        let is_wanted = if version == 4 { !port.is_leased } else { port.device_owner != FLOATING_IP };
+        if is_wanted {
             assign_any(db, segment, port, version).await?;
         }
     }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::input::{Text, clearable, set, set_flag, set_number};
 use super::support::require;
-use super::{Actor, Managed, admit, delete, segments};
+use super::{Actor, Managed, admit, delete, lan_network, segments};
 use crate::Settings;
 use crate::model::{
     FLOATING_IP, Feature, Meta, Network, NetworkId, NetworkType, ROUTER_GATEWAY, conflict, dns, invalid,
@@ -141,6 +141,11 @@ impl Managed for Network {
             "create_network:router:external",
             project,
         )?;
+        actor.require_if(
+            self.port_security_enabled != before.port_security_enabled && self.is_lan(),
+            "create_port:port_security_enabled",
+            self.authority(),
+        )?;
         if before.shared && !self.shared && ports::has_foreign_ports(db, self).await? {
             let message = format!("Network {id} must stay shared: other projects have ports on it.");
             return Err(conflict("InvalidSharedSetting", message));
@@ -181,6 +186,9 @@ impl Managed for Network {
         for subnet in store::subnets_of(db, &[&self.id]).await? {
             store::remove(db, &subnet).await?;
         }
+        for policy in store::policies_of(db, &[&self.id]).await? {
+            store::remove(db, &policy).await?;
+        }
         Ok(())
     }
 }
@@ -195,6 +203,9 @@ fn check_mtu(settings: &Settings, network: &Network, min: i64) -> Result<()> {
 }
 
 fn check_support(settings: &Settings, network: &Network) -> Result<()> {
+    if network.is_external {
+        lan_network::refuse_router(network)?;
+    }
     require(settings, network.port_security_enabled, Feature::SecurityGroups)?;
     require(settings, !network.dns_domain.is_empty(), Feature::Dns)?;
     require(settings, !network.admin_state_up, Feature::AdminState)

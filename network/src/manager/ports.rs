@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::addresses::{self, IpRequest};
 use super::input::{Text, check_list, clearable, set, set_flag};
 use super::support::require;
-use super::{Actor, Managed, admit, floating_ips, security_groups};
+use super::{Actor, Managed, admit, floating_ips, lan_network, leases, security_groups};
 use crate::model::dhcp::ExtraOption;
 use crate::model::{
     AddressOrCidr, AddressPair, Feature, Mac, Meta, Network, NetworkId, Port, Resource, SecurityGroup,
@@ -85,14 +85,16 @@ impl Managed for Port {
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, mut request: PortRequest) -> Result<Port> {
         let network_id = request.network_id.take().ok_or_else(|| invalid("network_id is required"))?;
         let network: Network = actor.find(db, &network_id).await?;
-        actor.require_if(!network.shared, "create_port:unshared_network", network.project())?;
-        actor.require_if(request.mac_address.is_some(), "create_port:mac_address", network.project())?;
+        let is_shared = network.shared || store::is_shared_with(db, &network.id, &meta.project_id).await?;
+        actor.require_if(!is_shared, "create_port:unshared_network", network.project())?;
+        actor.require_if(request.mac_address.is_some(), "create_port:mac_address", network.authority())?;
         let mac = addresses::choose_mac(db, &network_id, request.mac_address.take()).await?;
         let blank =
             Port { port_security_enabled: network.port_security_enabled, ..Port::new(meta, network_id, mac) };
         let segment = store::with_subnets(db, network).await?;
         let mut port = blank.clone();
         if request.fixed_ips.is_none() {
+            port.is_leased = segment.uses_lan_dhcp();
             addresses::assign_default(db, &segment, &mut port).await?;
         }
         let takes_default_group = request.security_groups.is_none();
@@ -199,9 +201,11 @@ async fn apply(
     }
     if let Some(requests) = fixed_ips {
         addresses::assign(db, segment, port, &requests).await?;
+        port.is_leased = leases::is_leased(actor, segment, (before, port), &requests);
     }
     merge_dhcp_options(port, request.extra_dhcp_opts.unwrap_or_default())?;
     check_migration(port)?;
+    check_leased(port)?;
     check_hosts(db, &segment.network, before, port).await?;
     let is_secured = port.port_security_enabled
         || !port.security_groups.is_empty()
@@ -224,12 +228,22 @@ async fn check_hosts(db: &mut Write, network: &Network, before: &Port, port: &Po
             && !agent.details.bridge_mappings.contains_key(physical)
         {
             let message = format!(
-                "Cannot bind port {}: its host is not connected to the physical network of network {}. \
-                 An administrator must add a bridge mapping, or choose another host.",
-                port.id, network.id
+                "Cannot bind port {}: its host is not connected to the physical network of network {}. {}",
+                port.id,
+                network.id,
+                lan_network::cure(network)
             );
             return Err(conflict("PortBindingFailed", message));
         }
+    }
+    Ok(())
+}
+
+fn check_leased(port: &Port) -> Result<()> {
+    if port.is_leased && !(port.allowed_address_pairs.is_empty() && port.extra_dhcp_opts.is_empty()) {
+        return Err(invalid(
+            "a port that uses the LAN's DHCP server cannot have allowed address pairs or DHCP options. Give it a fixed IP",
+        ));
     }
     Ok(())
 }
@@ -245,7 +259,7 @@ fn check_migration(port: &Port) -> Result<()> {
 }
 
 fn authorize(actor: &Actor, network: &Network, before: &Port, port: &Port, ips: &[IpRequest]) -> Result<()> {
-    let (owner, project) = (network.project(), port.project());
+    let (owner, project) = (network.authority(), port.project());
     let new_owner = port.device_owner != before.device_owner;
     let new_mac = port.mac_address != before.mac_address;
     let new_device = new_owner || new_mac || port.device_id != before.device_id;

@@ -218,6 +218,7 @@ pub async fn add_interface(
             let subnet: Subnet = actor.find(db, &subnet).await?;
             let segment = store::segment(db, &subnet.network_id).await?;
             actor.require_if(true, "create_port:device_owner", segment.network.project())?;
+            super::lan_network::refuse_router(&segment.network)?;
             if store::links(db, &router.id).await?.iter().any(|link| link.subnet.id == subnet.id) {
                 return Err(bad_request(
                     "BadRequest",
@@ -243,6 +244,7 @@ async fn adopt(db: &mut Write, actor: &Actor, router: &Router, id: &PortId) -> R
     let mut port: Port = actor.find(db, id).await?;
     let network: Network = store::get(db, &port.network_id).await?;
     actor.require_if(true, "create_port:device_owner", network.project())?;
+    super::lan_network::refuse_router(&network)?;
     if !port.device_id.is_empty()
         || port.is_on_server()
         || !store::floating_ips_of_port(db, id).await?.is_empty()

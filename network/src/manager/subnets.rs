@@ -67,7 +67,7 @@ impl Managed for Subnet {
     async fn create(db: &mut Write, actor: &Actor, meta: Meta, request: NewSubnet) -> Result<Subnet> {
         let network_id = request.network_id.as_ref().ok_or_else(|| invalid("network_id is required"))?;
         let mut network: Network = actor.find(db, network_id).await?;
-        actor.require_if(true, "create_subnet:network", network.project())?;
+        actor.require_if(true, "create_subnet:network", network.authority())?;
         kodiak_service::audit::note_changed_project(network.project());
         let (cidr, subnetpool_id) =
             subnet_pools::choose_prefix(db, actor, &meta.project_id, &request).await?;
@@ -75,6 +75,10 @@ impl Managed for Subnet {
         let gateway_ip = request.gateway_ip.unwrap_or(Some(ipam::hosts(cidr).start));
         let pools = request.allocation_pools.filter(|pools| !pools.is_empty());
         let has_dhcp = actor.settings.supports(dhcp_feature(cidr.version()));
+        let enable_dhcp = request.enable_dhcp.map_or(has_dhcp, |flag| flag.0);
+        // Where the LAN's own DHCP server gives out the addresses, any of them may belong to another machine.
+        let is_foreign = network.is_lan() && cidr.version() == 4 && !enable_dhcp;
+        let pools = pools.or(is_foreign.then(Vec::new));
         let subnet = Subnet {
             id: SubnetId::random(),
             meta,
@@ -86,7 +90,7 @@ impl Managed for Subnet {
             allocation_pools: Stored(pools.unwrap_or_else(|| ipam::default_pools(cidr, gateway_ip))),
             dns_nameservers: Stored(request.dns_nameservers.unwrap_or_default()),
             host_routes: Stored(request.host_routes.unwrap_or_default()),
-            enable_dhcp: request.enable_dhcp.map_or(has_dhcp, |flag| flag.0),
+            enable_dhcp,
             ipv6_ra_mode: request.ipv6_ra_mode,
             ipv6_address_mode: request.ipv6_address_mode,
         };
@@ -110,6 +114,8 @@ impl Managed for Subnet {
         before: &Subnet,
         request: SubnetUpdate,
     ) -> Result<()> {
+        let network: Network = store::get(db, &self.network_id).await?;
+        actor.require_if(network.is_lan(), "create_subnet:network", network.authority())?;
         set(&mut self.gateway_ip, request.gateway_ip);
         set(&mut self.dns_nameservers.0, request.dns_nameservers);
         set(&mut self.host_routes.0, request.host_routes);

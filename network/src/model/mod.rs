@@ -186,6 +186,12 @@ pub struct Segment {
 }
 
 impl Segment {
+    /// Whether a new port takes its address from the LAN's own DHCP server.
+    pub fn uses_lan_dhcp(&self) -> bool {
+        let mut ipv4 = self.subnets.iter().filter(|subnet| subnet.ip_version == 4).peekable();
+        self.network.is_lan() && ipv4.peek().is_some() && ipv4.all(|subnet| !subnet.enable_dhcp)
+    }
+
     pub fn subnet(&self, id: &SubnetId) -> Option<&Subnet> {
         self.subnets.iter().find(|subnet| subnet.id == *id)
     }

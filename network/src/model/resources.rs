@@ -21,6 +21,7 @@ ids! {
     pub struct SecurityGroupId;
     pub struct SecurityRuleId;
     pub struct AgentId;
+    pub struct RbacPolicyId;
 }
 
 /// Like `record!`, with the columns of [`Meta`] after the id.
@@ -109,6 +110,31 @@ resource! {
         segmentation_id: Option<i64>,
         dns_domain: String,
     }
+}
+
+impl Network {
+    /// Whether it is the machines' LAN, or a VLAN of it.
+    pub fn is_lan(&self) -> bool {
+        self.physical_network.as_deref() == Some(kodiak_host::LAN_PHYSICAL_NETWORK)
+    }
+
+    /// The project whose members choose the network's addresses and exempt its ports from port security. The LAN has none,
+    /// which leaves that to administrators.
+    pub fn authority(&self) -> &str {
+        if self.is_lan() { "" } else { self.project() }
+    }
+}
+
+resource! {
+    RbacPolicy(RbacPolicyId) in "network_rbac_policies" as "rbac_policy", "rbac_policies", "RbacPolicyNotFound" {
+        network_id: NetworkId,
+        target_project: String,
+    }
+}
+
+impl RbacPolicy {
+    pub const OBJECT_TYPE: &str = "network";
+    pub const ACTION: &str = "access_as_shared";
 }
 
 words! {
@@ -217,6 +243,8 @@ resource! {
         dns_name: String,
         /// Replaces the network's domain.
         dns_domain: String,
+        /// Its IPv4 address, if it has one yet, is a lease of the LAN's DHCP server.
+        is_leased: bool,
     }
 }
 
@@ -241,6 +269,7 @@ impl Port {
             extra_dhcp_opts: Stored::default(),
             dns_name: String::new(),
             dns_domain: String::new(),
+            is_leased: false,
         }
     }
 

@@ -10,7 +10,8 @@ use kodiak_service::{Error, Result, values};
 
 use super::{Persistent, find, visible, visible_by};
 use crate::model::{
-    AddressOrCidr, FloatingIp, Mac, Network, Port, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
+    AddressOrCidr, FloatingIp, Mac, Network, Port, RbacPolicy, Router, SecurityGroup, SecurityRule, Subnet,
+    SubnetPool,
 };
 
 /// Bounds the size of a statement.
@@ -54,6 +55,8 @@ pub trait Listed: Persistent {
     const FIELDS: &'static [Field];
     /// A prefix of attributes, and the policy rule for reading them. Filtering or sorting by them needs it too.
     const RESTRICTED: Option<(&'static str, &'static str)> = None;
+    /// When it counts as `shared` for the project `?`, although it is not shared with all projects.
+    const GRANTED: Option<&'static str> = None;
 
     /// Applies a filter that is not a [`Field`].
     fn special(_select: Select<Self>, name: &str, _values: &[&str]) -> Result<Select<Self>> {
@@ -62,6 +65,7 @@ pub trait Listed: Persistent {
 }
 
 impl Listed for Network {
+    const GRANTED: Option<&'static str> = Some(super::GRANTED_NETWORK);
     const RESTRICTED: Option<(&'static str, &'static str)> = Some(("provider:", "get_network:provider"));
     const FIELDS: &'static [Field] = fields![
         Flag "admin_state_up", Flag "shared", Flag "router:external" = "is_external", Integer "mtu",
@@ -71,7 +75,15 @@ impl Listed for Network {
     ];
 }
 
+impl Listed for RbacPolicy {
+    const FIELDS: &'static [Field] = fields![
+        Text "object_type" = "'network'", Text "object_id" = "network_id", Text "action" = "'access_as_shared'",
+        Text "target_tenant" = "target_project", Text "target_project",
+    ];
+}
+
 impl Listed for Subnet {
+    const GRANTED: Option<&'static str> = Some(super::ON_GRANTED_NETWORK);
     const FIELDS: &'static [Field] = fields![
         Text "network_id", Text "subnetpool_id", Integer "ip_version", Address "cidr", Address "gateway_ip",
         Flag "enable_dhcp", Text "ipv6_ra_mode", Text "ipv6_address_mode",
@@ -207,7 +219,7 @@ fn by_tags<R: Listed>(select: Select<R>, name: &str, given: &[&str]) -> Result<S
     Ok(select.and(&format!("{}({has})", if name.starts_with("not-") { "NOT " } else { "" }), tags))
 }
 
-fn filtered<R: Listed>(mut select: Select<R>, query: &Query) -> Result<Select<R>> {
+fn filtered<R: Listed>(mut select: Select<R>, project: Option<&str>, query: &Query) -> Result<Select<R>> {
     let mut filters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, value) in query.pairs().filter(|(name, _)| !NOT_FILTERS.contains(name)) {
         filters.entry(name).or_default().push(value);
@@ -219,6 +231,12 @@ fn filtered<R: Listed>(mut select: Select<R>, query: &Query) -> Result<Select<R>
     }
     for (name, given) in filters {
         select = match (name, COMMON.iter().chain(R::FIELDS).find(|field| field.name == name)) {
+            ("shared", Some(field)) if let Some((granted, project)) = R::GRANTED.zip(project) => {
+                let mut values = values![project];
+                values.extend(given.iter().map(|text| field.parse(text)).collect::<Result<Vec<_>>>()?);
+                let is_shared = format!("(CASE WHEN {granted} THEN 1 ELSE {} END) = ?", field.sql);
+                select.and(&any_of(&is_shared, given.len()), values)
+            }
             (_, Some(field)) => {
                 let values = given.iter().map(|text| field.parse(text)).collect::<Result<Vec<_>>>()?;
                 let is_broad = is_lookup(query) && matches!(field.sql, "project_id" | "network_id");
@@ -276,7 +294,12 @@ fn is_reversed(query: &Query) -> Result<bool> {
 }
 
 /// The query for a page of one source, without its limit. A reversed page is read backwards from the marker.
-async fn select<R: Listed>(db: &mut Connection, source: Select<R>, query: &Query) -> Result<Select<R>> {
+async fn select<R: Listed>(
+    db: &mut Connection,
+    source: Select<R>,
+    project: Option<&str>,
+    query: &Query,
+) -> Result<Select<R>> {
     let (keys, reversed) = (query.all("sort_key").count(), is_reversed(query)?);
     if ![0, keys].contains(&query.all("sort_dir").count()) {
         return Err(Error::invalid("The number of sort_key and sort_dir parameters must be the same."));
@@ -291,7 +314,9 @@ async fn select<R: Listed>(db: &mut Connection, source: Select<R>, query: &Query
     let columns = COMMON.iter().chain(R::FIELDS).filter(|field| R::COLUMNS.contains(&field.sql));
     let times = [Filter::integer("created_at"), Filter::integer("updated_at")];
     let sort_keys: Vec<Filter> = columns.map(Field::sort_key).chain(times).collect();
-    order.ordered(Manner { down: reversed, ..KEYSTONE }, filtered(source, query)?, &sort_keys, db).await
+    order
+        .ordered(Manner { down: reversed, ..KEYSTONE }, filtered(source, project, query)?, &sort_keys, db)
+        .await
 }
 
 pub struct Page<R> {
@@ -318,7 +343,7 @@ pub async fn page<R: Listed>(db: &mut Connection, project: Option<&str>, query: 
     let sources = sources::<R>(project, query);
     let (needs_merge, mut items) = (sources.len() > 1, Vec::new());
     for source in sources {
-        items.extend(select(db, source, query).await?.limit(limit as i64 + 1).all(db).await?);
+        items.extend(select(db, source, project, query).await?.limit(limit as i64 + 1).all(db).await?);
     }
     if needs_merge {
         items.sort_by(|a, b| a.id().cmp(b.id()));
@@ -353,7 +378,7 @@ mod tests {
     async fn plans<R: Listed>(database: &Database, project: Option<&str>, text: &str) -> Vec<String> {
         let (query, mut plans) = (query(text), Vec::new());
         for source in sources::<R>(project, &query) {
-            let select = select(&mut database.read().await.unwrap(), source, &query).await.unwrap();
+            let select = select(&mut database.read().await.unwrap(), source, project, &query).await.unwrap();
             plans.push(select.limit(100).plan(database).await.unwrap());
         }
         plans
@@ -365,6 +390,8 @@ mod tests {
             database.migrate("network", MIGRATIONS).await.unwrap();
             for text in ["", "sort_key=id&sort_dir=desc"] {
                 let mut all = plans::<Network>(&database, Some("p"), text).await;
+                // The fourth source sorts the networks that RBAC policies share with the project.
+                all.truncate(3);
                 all.extend(plans::<SubnetPool>(&database, Some("p"), text).await);
                 // The third source sorts the subnets of shared networks.
                 all.extend(plans::<Subnet>(&database, Some("p"), text).await.into_iter().take(2));

@@ -7,8 +7,8 @@ use kodiak_service::{Result, values};
 
 use super::{get, having, visible};
 use crate::model::{
-    FloatingIp, Link, Network, NetworkId, NetworkType, Port, PortId, ROUTER_GATEWAY, RouterId, SecurityGroup,
-    SecurityGroupId, SecurityRule, Segment, Subnet, SubnetPool, SubnetPoolId,
+    FloatingIp, Link, Network, NetworkId, NetworkType, Port, PortId, ROUTER_GATEWAY, RbacPolicy, RouterId,
+    SecurityGroup, SecurityGroupId, SecurityRule, Segment, Subnet, SubnetPool, SubnetPoolId,
 };
 
 pub async fn subnets_of(db: &mut Connection, networks: &[&str]) -> Result<Vec<Subnet>> {
@@ -22,6 +22,16 @@ pub async fn with_subnets(db: &mut Connection, network: Network) -> Result<Segme
 pub async fn segment(db: &mut Connection, id: &NetworkId) -> Result<Segment> {
     let network = get(db, id).await?;
     with_subnets(db, network).await
+}
+
+pub async fn policies_of(db: &mut Connection, networks: &[&str]) -> Result<Vec<RbacPolicy>> {
+    having(db, "network_id", networks).await
+}
+
+/// Whether an RBAC policy shares the network with the project.
+pub async fn is_shared_with(db: &mut Connection, network: &str, project: &str) -> Result<bool> {
+    let policy = Select::<RbacPolicy>::new().equal("target_project", project).equal("network_id", network);
+    Ok(policy.first(db).await?.is_some())
 }
 
 pub async fn networks_on(db: &mut Connection, physical_network: &str) -> Result<Vec<Network>> {

@@ -19,7 +19,8 @@ pub use lookups::*;
 pub use quotas::{QUOTAS, projects_with_quotas};
 
 use crate::model::{
-    FloatingIp, Key, Kind, Network, Port, Resource, Router, SecurityGroup, SecurityRule, Subnet, SubnetPool,
+    FloatingIp, Key, Kind, Network, Port, RbacPolicy, Resource, Router, SecurityGroup, SecurityRule, Subnet,
+    SubnetPool,
 };
 
 pub const MIGRATIONS: &[Migration] = &[
@@ -27,9 +28,13 @@ pub const MIGRATIONS: &[Migration] = &[
     Migration { version: 2, sql: include_str!("../../migrations/0002.sql") },
     Migration { version: 3, sql: include_str!("../../migrations/0003.sql") },
     Migration { version: 4, sql: include_str!("../../migrations/0004.sql") },
+    Migration { version: 5, sql: include_str!("../../migrations/0005.sql") },
 ];
 
 const OWN: &str = "project_id = ?";
+const GRANTED_NETWORK: &str = "id IN (SELECT network_id FROM network_rbac_policies WHERE target_project = ?)";
+const ON_GRANTED_NETWORK: &str =
+    "network_id IN (SELECT network_id FROM network_rbac_policies WHERE target_project = ?)";
 
 /// What is about to happen to a resource's row.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -60,7 +65,7 @@ pub trait Persistent: Resource {
 }
 
 impl Persistent for Network {
-    const VISIBLE: &'static [&'static str] = &[OWN, "shared = 1", "is_external = 1"];
+    const VISIBLE: &'static [&'static str] = &[OWN, "shared = 1", "is_external = 1", GRANTED_NETWORK];
 
     fn unit(&self) -> Option<Key> {
         Some(Key::new(Kind::Network, &self.id))
@@ -69,8 +74,12 @@ impl Persistent for Network {
 
 #[async_trait]
 impl Persistent for Subnet {
-    const VISIBLE: &'static [&'static str] =
-        &[OWN, "network_project_id = ?", "network_id IN (SELECT id FROM networks WHERE shared = 1)"];
+    const VISIBLE: &'static [&'static str] = &[
+        OWN,
+        "network_project_id = ?",
+        "network_id IN (SELECT id FROM networks WHERE shared = 1)",
+        ON_GRANTED_NETWORK,
+    ];
 
     fn unit(&self) -> Option<Key> {
         Some(Key::new(Kind::Network, &self.network_id))
@@ -83,6 +92,12 @@ impl Persistent for Subnet {
             execute(db, sql, values![self.id]).await?;
         }
         Ok(())
+    }
+}
+
+impl Persistent for RbacPolicy {
+    fn unit(&self) -> Option<Key> {
+        None
     }
 }
 

@@ -101,7 +101,13 @@ pub async fn is_network_in_use(db: &mut Connection, network: &NetworkId) -> Resu
 
 pub async fn has_foreign_ports(db: &mut Connection, network: &Network) -> Result<bool> {
     let foreign = on(&network.id).and("project_id NOT IN (?, '')", values![network.meta.project_id]);
-    Ok(foreign.first(db).await?.is_some())
+    let not_granted =
+        "project_id NOT IN (SELECT target_project FROM network_rbac_policies WHERE network_id = ?)";
+    Ok(foreign.and(not_granted, values![network.id]).first(db).await?.is_some())
+}
+
+pub async fn has_port_of(db: &mut Connection, network: &NetworkId, project: &str) -> Result<bool> {
+    Ok(on(network).equal("project_id", project).first(db).await?.is_some())
 }
 
 pub async fn in_subnet(db: &mut Connection, subnet: &SubnetId, limit: i64) -> Result<Vec<Port>> {

@@ -11,7 +11,10 @@ async fn resources(cloud: &Cloud) -> BTreeMap<&'static str, Value> {
     let Tenant { network, subnet, router } = cloud.tenant(ALICE, "10.1.0.0/24").await;
     let floating = json!({"floating_network_id": id(&cloud.public().await)});
     let group = cloud.post(ALICE, "security-groups", json!({"name": "web"})).await.ok();
+    let mut policy = crate::rbac::policy(&network, "carol");
+    policy["project_id"] = "alice".into();
     let mut all = BTreeMap::from([
+        ("rbac-policies", cloud.post(ADMIN, "rbac-policies", policy).await.ok()),
         ("ports", cloud.port(ALICE, &network, json!({})).await.ok()),
         ("subnetpools", cloud.post(ALICE, "subnetpools", json!({"prefixes": ["10.0.0.0/8"]})).await.ok()),
         ("floatingips", cloud.post(ALICE, "floatingips", floating).await.ok()),
@@ -41,7 +44,7 @@ async fn every_route_refuses_callers_without_permission() {
                 (method, _) => {
                     let attributes =
                         if method == "POST" { json!({"project_id": "alice"}) } else { json!({}) };
-                    json!({ collection.trim_end_matches('s').replace('-', "_"): attributes })
+                    json!({ singular(collection): attributes })
                 }
             };
             let status = async |token| {

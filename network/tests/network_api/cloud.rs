@@ -96,9 +96,14 @@ pub fn address(port: &Value) -> &str {
     port["fixed_ips"][0]["ip_address"].as_str().unwrap()
 }
 
+/// The key around a resource of a collection.
+pub fn singular(collection: &str) -> String {
+    collection.replace("policies", "policy").trim_end_matches('s').replace('-', "_")
+}
+
 fn wrapped(path: &str, attributes: Value) -> Value {
     let collection = path.split('/').next().unwrap();
-    json!({ collection.trim_end_matches('s').replace('-', "_"): attributes })
+    json!({ singular(collection): attributes })
 }
 
 impl Cloud {

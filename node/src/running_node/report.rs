@@ -67,6 +67,7 @@ impl RunningNode {
         }
         findings.extend(control_plane.map(|it| Code::CONTROL_PLANE_DOWN.finding(it)));
         findings.extend(full_folder.map(|it| Code::DATA_DIRECTORY_FULL.finding(it)));
+        findings.extend(self.lan_problem().map(|it| Code::LAN_DISCONNECTED.finding(it)));
         findings.extend(stalled);
         findings.extend(compactions);
         findings.extend(self.losses.problems().into_iter().map(|it| Code::RECORDS_LOST.finding(it)));
@@ -78,6 +79,18 @@ impl RunningNode {
         }));
         findings.extend(indexes.map(|it| Code::INDEX_PATH_UNUSABLE.finding(it)));
         findings
+    }
+
+    fn lan_problem(&self) -> Option<String> {
+        let host = self.host.lock().clone()?;
+        let trunk = match host.trunk() {
+            Ok(trunk) => trunk?,
+            Err(error) => return Some(format!("{error}. Run `kodiak lan attach` there again")),
+        };
+        let interface = &trunk.interface;
+        (host.is_trunk_connected(&trunk) == Some(false)).then(|| {
+            format!("its servers are not connected to the LAN on {interface}. Run `kodiak lan show` there")
+        })
     }
 
     fn routers(&self) -> Option<RouterState> {

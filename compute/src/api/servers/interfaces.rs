@@ -132,7 +132,7 @@ async fn attach(
     let server = call.server(&compute, &id).await?;
     call.accepts(ATTACHMENT_TAGS, "tag", &new.tag)?;
     let fixed_ip = new.fixed_ips.map(|[address]| address.ip_address);
-    let requested = RequestedNic { uuid: new.net_id, port: new.port_id, fixed_ip, tag: new.tag };
+    let requested = RequestedNic { uuid: new.net_id, port: new.port_id, fixed_ip, tag: new.tag, mac: None };
     let nic = nics::check(compute.clients.networks()?, &call, &server.project_id, requested, &[]).await?;
     let mut edit = call.edit(&compute, &id).await?;
     if let Some(port) = nic.port_id().filter(|port| nic_of(&edit.server, port).is_ok()) {

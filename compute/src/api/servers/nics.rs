@@ -39,6 +39,9 @@ pub struct RequestedNic {
     pub port: Option<PortId>,
     pub fixed_ip: Option<IpAddr>,
     pub tag: Option<Tag>,
+    /// The network service checks it.
+    #[serde(rename = "kodiak:mac_address")]
+    pub mac: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -107,6 +110,9 @@ pub async fn resolve(compute: &Compute, call: &Call, request: Request) -> Result
         if request.is_many && (nic.port.is_some() || nic.fixed_ip.is_some()) {
             return Err(Error::invalid("A port or fixed_ip cannot be given to more than one server."));
         }
+        if nic.mac.is_some() && (request.is_many || nic.port.is_some()) {
+            return Err(Error::invalid("A MAC address can only be given to one new port."));
+        }
         if let Some(address) = nic.fixed_ip
             && !chosen.insert((nic.uuid.clone(), address))
         {
@@ -132,6 +138,8 @@ async fn default_network(networks: &Networks, project: &str) -> Result<Option<Ne
     let own = [("project_id", project), ("router:external", "false")];
     let mut found: Vec<Network> = networks.list(Acting::Service, &own).await?;
     found.extend(networks.list::<Network>(Acting::Service, &[("shared", "true")]).await?);
+    // A server is on the LAN only on request.
+    found.retain(|network| !network.is_lan);
     match found.pop() {
         Some(last) if found.iter().any(|other| other.id != last.id) => Err(Error::Conflict(
             "Multiple possible networks found, use a Network ID to be more specific.".into(),
@@ -201,6 +209,7 @@ pub async fn check(
     let new = NewPort {
         network: id,
         address: nic.fixed_ip,
+        mac: nic.mac,
         security_groups: groups.into(),
         privileged: call.is_admin(),
     };

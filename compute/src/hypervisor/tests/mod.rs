@@ -51,6 +51,7 @@ fn guest() -> Guest {
 
 fn nic(network: &NetworkId, number: u8) -> Nic {
     Nic {
+        is_leased: false,
         port: PortId::random(),
         network: network.clone(),
         mac: format!("fa:16:3e:00:00:{number:02x}"),

@@ -55,8 +55,13 @@ impl Scene {
 
         let port = json!({ "network_id": cloud.network, "device_id": server.id, "fixed_ips": [{ "ip_address": ADDRESS }] });
         let port = cloud.post(ALICE, "/v2.0/ports", json!({ "port": port })).await.id();
-        let nic =
-            Nic { port: port.into(), network: cloud.network.as_str().into(), mac: String::new(), mtu: 1400 };
+        let nic = Nic {
+            port: port.into(),
+            network: cloud.network.as_str().into(),
+            mac: String::new(),
+            mtu: 1400,
+            is_leased: false,
+        };
         let source = PortSource::Existing(nic.port.clone());
         let port = Some(BoundPort { nic, network_name: String::new(), addresses: Vec::new() });
         let socket = folder.path().join("export");

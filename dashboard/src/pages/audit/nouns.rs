@@ -52,6 +52,7 @@ const CLOUD: &[Noun] = &[
     (&["ports", "os-interface"], t("port")),
     (&["qos-specs"], t("QoS policy")),
     (&["quotas", "os-quota-sets", "default-types"], t("project")),
+    (&["rbac-policies"], t("policy")),
     (&["routers"], t("router")),
     (&["security-groups", "os-security-groups", "security_group"], t("security group")),
     (&["servers", "os-volumes_boot"], t("server")),

@@ -14,6 +14,7 @@ const TITLES: &[(&str, Text)] = &[
     ("no-quorum", t("Partitions have no quorum")),
     ("database-down", t("The database is down")),
     ("address-down", t("No node holds the shared address")),
+    ("lan-disconnected", t("Servers are cut off from the LAN")),
     ("routers-down", t("No node runs the routers")),
     ("certificate-expired", t("A certificate has expired")),
     ("wrong-root-key", t("Encrypted objects cannot be read")),

@@ -76,7 +76,7 @@ pub(super) fn launch(mut command: String, options: &Options, input: &Input) -> S
 fn network_options(options: &Options, input: &Input) -> String {
     let mut text = match input.text("network") {
         "" => return " --no-network".into(),
-        id if id == NEW || options.networks.len() == 1 => String::new(),
+        id if id == NEW || !options.has_other_networks() => String::new(),
         id => option("network", name_of(id, &options.networks, |it| [&it.id, &it.name])),
     };
     let groups =

@@ -57,11 +57,15 @@ async fn card(cx: &Context, image: Option<Id>) -> Result<Option<Card>> {
             }
             card
         }
-        None if launch.as_ref().map_or(server.status == "BUILD", |launch| launch.outcome.is_none()) => Card {
-            badge: Some(Badge::new(t("Preparing"), Tone::Busy)),
-            note: Some(t("The command appears here when the server has an address.")),
-            ..Card::default()
-        },
+        None if launch.as_ref().map_or(server.status == "BUILD", |launch| launch.outcome.is_none())
+            || cloud.awaits_lease(&server.id).await? =>
+        {
+            Card {
+                badge: Some(Badge::new(t("Preparing"), Tone::Busy)),
+                note: Some(t("The command appears here when the server has an address.")),
+                ..Card::default()
+            }
+        }
         None if is_out_of_reach(cx, &cloud).await? => Card {
             note: Some(t(
                 "SSH cannot reach this server, because it is not on a private network. Use its console.",

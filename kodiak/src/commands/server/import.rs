@@ -31,7 +31,7 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const EXAMPLES: &str = "Examples:
   kodiak server import web.ova --dry-run
   kodiak server import firewall.ova gateway --network outside --network inside
-  kodiak server import 100.conf --disk scsi0=wiki.qcow2";
+  kodiak server import 100.conf --disk scsi0=wiki.qcow2 --map-network vmbr0=lan --keep-mac";
 
 /// See `kodiak server import --help`.
 #[derive(Args, Debug)]
@@ -55,6 +55,16 @@ pub struct Import {
     /// Name or id of a network. Repeat it for each NIC. Default: one NIC on the project's network.
     #[arg(long)]
     network: Vec<String>,
+    /// Connect the NICs of an exported network or bridge to a network here. Repeat it for each one. A Proxmox VLAN is
+    /// `BRIDGE.TAG`.
+    #[arg(long, value_name = "OLD=NEW", value_parser = parse_mapping, conflicts_with_all = ["network", "no_network"])]
+    map_network: Vec<(String, String)>,
+    /// Keep the MAC address of each NIC. The original machine must be off.
+    #[arg(long, conflicts_with = "no_network")]
+    keep_mac: bool,
+    /// The MAC address of a NIC, if the file has none. Repeat it for each NIC.
+    #[arg(long, conflicts_with_all = ["keep_mac", "no_network"])]
+    mac: Vec<String>,
     /// Give the server no network interface.
     #[arg(long, conflicts_with = "network")]
     no_network: bool,
@@ -75,6 +85,11 @@ pub struct Import {
     json: bool,
     #[command(flatten)]
     cloud: CloudOptions,
+}
+
+fn parse_mapping(text: &str) -> Result<(String, String), &'static str> {
+    let (old, new) = text.rsplit_once('=').ok_or("write two networks, such as vmbr0=lan")?;
+    Ok((old.into(), new.into()))
 }
 
 /// Returns when the server is running.
@@ -148,6 +163,9 @@ impl Import {
         options.name = self.name.clone();
         options.flavor = self.flavor.clone();
         options.networks = (self.no_network || !self.network.is_empty()).then(|| self.network.clone());
+        options.network_map = self.map_network.clone();
+        options.keeps_macs = self.keep_mac;
+        options.macs = self.mac.clone();
         options.disk_bus = self.disk_bus.clone();
         options.nic_model = self.nic_model.clone();
         options.volume_type = self.volume_type.clone();

@@ -113,6 +113,8 @@ pub fn finish(plan: &Plan, account: &Account, options: &Setup) -> Result<()> {
         if member::lan(&settings)?.is_none() {
             let enable =
                 || capture(&mut account.kodiak(&["lan", "enable", &interface.name, &range.to_string()]));
+            let attach = || capture(&mut account.kodiak(&["lan", "attach", &interface.name]));
+            wait_for("the LAN to be attached", DATABASE_TIMEOUT, attach)?;
             wait_for("the LAN range to be stored", DATABASE_TIMEOUT, enable)?;
             start_helpers(account)?;
         }
@@ -216,8 +218,8 @@ fn start_helpers(account: &Account) -> Result<()> {
     if settings.cluster.address.is_some() {
         Helper::Address.start(account)?;
     }
-    if let Some(lan) = kodiak_node::config::settings::host::host(&settings).lan()? {
-        Helper::Lan { interface: &lan.interface }.start(account)?;
+    for interface in super::super::lan::interfaces(&kodiak_node::config::settings::host::host(&settings)) {
+        Helper::Lan { interface: &interface }.start(account)?;
     }
     Ok(())
 }

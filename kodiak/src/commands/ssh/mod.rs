@@ -75,6 +75,24 @@ pub fn run(arguments: Ssh) -> Result<()> {
     Err(arguments.ssh(&route)?.exec()).context("cannot run ssh: install OpenSSH's client")
 }
 
+/// Returns once each port of the server that uses the LAN's DHCP server has an address.
+pub(super) async fn wait_for_lease(
+    cloud: &kodiak_launch::Cloud,
+    server: &kodiak_launch::Server,
+    limit: Duration,
+) -> Result<()> {
+    let started = std::time::Instant::now();
+    while cloud.awaits_lease(&server.id).await? {
+        ensure!(
+            started.elapsed() < limit,
+            "{} has no address from the LAN's DHCP server yet. Check that its guest uses DHCP, and `kodiak lan show` on its host",
+            server.name
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
 impl Ssh {
     async fn route(&self) -> Result<Route> {
         let (user, name) = self.server.split_once('@').unwrap_or(("", &self.server));
@@ -91,6 +109,9 @@ impl Ssh {
         ensure!(!server.is_host_down(), "the host of {name} is down: see `kodiak server show`");
         if self.allow {
             cloud.allow_ssh(&server.id).await?;
+        }
+        if cloud.login(&server).await?.is_none() {
+            wait_for_lease(&cloud, &server, self.wait.saturating_sub(started.elapsed())).await?;
         }
         let mut login: Login = cloud.login(&server).await?.with_context(|| {
             format!("{name} lacks a floating IP or a security group that allows ssh: add them with --allow")

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
+use std::net::Ipv4Addr;
 
-use kodiak_host::{CHASSIS, Host, PHYSICAL_NETWORK};
+use kodiak_host::{CHASSIS, Host, LEASE_OPTION, PHYSICAL_NETWORK};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Database, Record, Stored};
 use kodiak_service::{Result, heartbeat};
@@ -11,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::client::{Client, Schema};
 use super::rows::elements;
-use crate::model::{Agent, AgentDetails, AgentId};
+use crate::manager::leases::Lease;
+use crate::model::{Agent, AgentDetails, AgentId, Ip};
 use crate::store;
 
 /// OVN monitors each pair of a router's gateways, so Neutron has the same limit.
@@ -28,6 +30,7 @@ pub struct Chassis {
     pub bridge_mappings: BTreeMap<String, String>,
     /// The last `nb_cfg` of the northbound database that it has applied.
     pub sequence: i64,
+    pub leases: Vec<Lease>,
 }
 
 /// Reads all chassis, over a connection of its own.
@@ -49,9 +52,16 @@ pub async fn read(host: &Host) -> io::Result<Vec<Chassis>> {
         };
         let mappings = option("ovn-bridge-mappings").filter_map(|mapping| mapping.split_once(':'));
         let host = row["hostname"].as_str().filter(|host| (1..=MAX_HOST_NAME).contains(&host.len()));
+        let host = host.filter(|_| trusts_hostname(name)).unwrap_or(name);
+        let lease = |option: &str| {
+            let (port, address) = option.strip_prefix(LEASE_OPTION)?.split_once('=')?;
+            let address = Ip(address.parse::<Ipv4Addr>().ok()?.into());
+            Some(Lease { host: host.to_owned(), port: port.into(), address })
+        };
         Chassis {
             name: name.to_owned(),
-            host: host.filter(|_| trusts_hostname(name)).unwrap_or(name).to_owned(),
+            host: host.to_owned(),
+            leases: option("ovn-cms-options").filter_map(lease).collect(),
             is_gateway: option("ovn-cms-options").any(|option| option == "enable-chassis-as-gw"),
             tunnel_address: encaps.get(name).and_then(|encap| encap["ip"].as_str()).map(str::to_owned),
             bridge_mappings: mappings

@@ -47,6 +47,8 @@ fn options(network: &Network, subnet: &Subnet) -> Options {
     let mut options = Options::new();
     if !subnet.dns_nameservers.is_empty() {
         options.insert("dns_server", list(subnet.dns_nameservers.iter()));
+    } else if network.is_lan() {
+        options.extend(subnet.gateway_ip.map(|gateway| ("dns_server", list([gateway]))));
     } else if subnet.ip_version == 4 {
         // As in Neutron's OVN driver, guests fall back to the machine's resolver.
         options.insert("dns_server", list([EXTERNAL_DNS]));

@@ -8,6 +8,7 @@ mod chassis;
 mod client;
 mod dhcp;
 mod firewall;
+mod lan;
 mod rows;
 mod translate;
 
@@ -27,6 +28,7 @@ use self::client::{Client, Schema};
 use self::rows::{Row, RowId, State, Table, elements};
 use super::Mechanism;
 use crate::Networks;
+use crate::manager::leases;
 use crate::model::{Key, PortId, Unit};
 use crate::store::units;
 
@@ -54,7 +56,15 @@ pub async fn connect(service: &Networks) -> Result<Box<dyn Mechanism>> {
     client.monitor_ports().await.map_err(Error::internal)?;
     let now = Instant::now();
     let watch = Watch { next_read: now, next_probe: now, sequence: 0, floor, is_failing: false };
-    Ok(Box::new(Ovn { host, client, gateways, watch, rows: HashMap::new(), units: HashMap::new() }))
+    Ok(Box::new(Ovn {
+        host,
+        client,
+        gateways,
+        watch,
+        rows: HashMap::new(),
+        units: HashMap::new(),
+        leases: leases::Tracker::default(),
+    }))
 }
 
 /// The state of the periodic look at the chassis.
@@ -76,6 +86,7 @@ struct Ovn {
     rows: HashMap<RowId, State>,
     /// The rows of each unit.
     units: HashMap<Key, Vec<RowId>>,
+    leases: leases::Tracker,
 }
 
 impl Ovn {
@@ -235,6 +246,7 @@ impl Mechanism for Ovn {
             return Ok(());
         }
         let Some(chassis) = self.observe(db).await else { return Ok(()) };
+        self.leases.follow(db, chassis.iter().flat_map(|it| it.leases.clone()).collect()).await?;
         let gateways = Gateways::new(&chassis, is_built_in.then(|| self.host.chassis()));
         if gateways != self.gateways {
             self.gateways = gateways;

@@ -86,9 +86,12 @@ impl Table {
     /// The columns that list other rows.
     pub fn children(self) -> &'static [(&'static str, Table)] {
         match self {
-            Table::Switch => {
-                &[("ports", Table::SwitchPort), ("qos_rules", Table::Qos), ("dns_records", Table::Dns)]
-            }
+            Table::Switch => &[
+                ("ports", Table::SwitchPort),
+                ("qos_rules", Table::Qos),
+                ("dns_records", Table::Dns),
+                ("acls", Table::Acl),
+            ],
             Table::PortGroup => &[("ports", Table::SwitchPort), ("acls", Table::Acl)],
             Table::Router => &[
                 ("ports", Table::RouterPort),

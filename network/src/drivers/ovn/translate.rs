@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::chassis::Gateways;
 use super::rows::{Options, Row, Table};
-use super::{dhcp, firewall};
+use super::{dhcp, firewall, lan};
 use crate::model::dns::Records;
 use crate::model::{
     FLOATING_IP, FixedIp, FloatingIp, Ipv6Mode, Link, Mac, Port, PortContext, ROUTER_GATEWAY, Router,
@@ -84,6 +84,9 @@ fn guest_port(port: &Port, segment: &Segment, context: &PortContext) -> Vec<Row>
     let mut addresses = vec![format!("{}{own}", port.mac_address)];
     let mut rows = Vec::new();
     if port.port_security_enabled {
+        let is_lan = segment.network.is_lan();
+        rows.extend(is_lan.then(|| lan::acls(port)).into_iter().flatten());
+        let own = if is_lan { lan::allowed_addresses(port, segment) } else { own };
         let mut allowed: BTreeMap<Mac, String> = [(port.mac_address, own)].into();
         for pair in port.allowed_address_pairs.iter() {
             *allowed.entry(pair.mac_address).or_default() += &format!(" {}", pair.ip_address.normalized());
@@ -106,6 +109,9 @@ fn guest_port(port: &Port, segment: &Segment, context: &PortContext) -> Vec<Row>
     for (version, column) in [(4, "dhcpv4_options"), (6, "dhcpv6_options")] {
         let is_served = |subnet: &&Subnet| subnet.ip_version == version && dhcp::is_served(subnet);
         let Some(subnet) = subnets(port, segment).find(is_served) else { continue };
+        if version == 4 && port.is_leased {
+            continue;
+        }
         let own = dhcp::for_port(&segment.network, subnet, port);
         row = row.refer(column, own.as_ref().map_or(Table::Dhcp.of(&subnet.id), |own| own.id));
         rows.extend(own);

@@ -1,0 +1,59 @@
+//! `kodiak lan serve`: the privileged process that keeps one interface connected to the host's namespace.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use kodiak_host::{Host, Trunk};
+use kodiak_node::process;
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+struct Helper<'a> {
+    host: &'a Host,
+    interface: &'a str,
+    trunk: Option<Trunk>,
+    /// See [`Host::connect_trunk`].
+    applied: String,
+}
+
+pub async fn serve(host: &Host, interface: &str) -> Result<()> {
+    process::log();
+    tracing::info!(interface, "keeping the LAN connected while servers run");
+    let mut helper = Helper { host, interface, trunk: None, applied: String::new() };
+    let mut last = None;
+    loop {
+        let problem = helper.connect().await.err().map(|error| error.to_string());
+        if let Some(error) = problem.as_ref().filter(|_| problem != last) {
+            tracing::warn!(interface, error, "failed to connect the LAN");
+        }
+        if problem.is_none() && last.is_some() {
+            tracing::info!(interface, "the LAN's problem has cleared");
+        }
+        last = problem;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+impl Helper<'_> {
+    /// A failure of the trunk does not keep floating IPs from working, nor the reverse.
+    async fn connect(&mut self) -> kodiak_host::Result<()> {
+        let trunk = self.connect_trunk().await;
+        let has_range = !matches!(self.host.lan(), Ok(lan) if lan.as_ref().is_none_or(|it| it.interface != self.interface));
+        if has_range || self.trunk.is_none() {
+            self.host.attach_lan(self.interface).await?;
+        }
+        trunk
+    }
+
+    async fn connect_trunk(&mut self) -> kodiak_host::Result<()> {
+        let wanted = self.host.trunk()?.filter(|trunk| trunk.interface == self.interface);
+        if let Some(former) = self.trunk.as_ref().filter(|_| wanted.is_none()) {
+            former.disconnect().await?;
+        }
+        self.trunk = wanted;
+        match &self.trunk {
+            Some(trunk) => self.host.connect_trunk(trunk, &mut self.applied).await,
+            None => Ok(()),
+        }
+    }
+}
