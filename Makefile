@@ -201,7 +201,7 @@ mistakes: dev ## Make each file, setting and database wrong on one node, and che
 	@tests/mistakes/run-all $(ARGS)
 
 server-test: build ## Install the package on an emulated Debian server with systemd and KVM (needs root)
-	@scripts/packages $(TEST_PACKAGES) $(CLOUD_PACKAGES) dpkg-dev
+	@scripts/packages $(TEST_PACKAGES) $(CLOUD_PACKAGES) dpkg-dev dnsmasq-base
 	@tests/server/run tests/server
 
 container: image ## Run the image and the Helm chart's pods with podman (needs root)
@@ -239,7 +239,7 @@ failover: dev ## Inject 200 faults into a cloud of three machines, and check its
 	@usr=$$(tests/failover/debian13) && KODIAK_DEBIAN13=$$usr tests/failover/run tests/failover $(ARGS)
 
 setup-test: dev ## Create, grow and repair clouds with `kodiak setup`, on machines in namespaces (needs root)
-	@scripts/packages $(CLOUD_PACKAGES) $(FAILOVER_PACKAGES) faketime
+	@scripts/packages $(CLOUD_PACKAGES) $(FAILOVER_PACKAGES) faketime dnsmasq-base busybox-static
 	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image tests/failover/run tests/setup $(ARGS)
 
 dashboard: dev ## Test every flow of the dashboard in Chromium, a real guest's console, and Horizon

@@ -88,7 +88,7 @@ def cloud(server, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def boot(server, cloud):
-    """A function that creates a server with a floating IP, and returns its ID and a function that runs ssh."""
+    """A function that creates a server with a floating IP or on `lan`, and returns its ID and a function that runs ssh."""
     formats = {"disk_format": "qcow2", "container_format": "bare"}
     image = cloud.call("POST", "image", "/v2/images", json={"name": "guest", **formats})["id"]
     disk, octets = Path(os.environ["KODIAK_GUEST_IMAGE"]).read_bytes(), {"Content-Type": "application/octet-stream"}
@@ -101,14 +101,15 @@ def boot(server, cloud):
         cloud.create("network", "/v2.0/security-group-rules", security_group_rule={"security_group_id": group, **rule})
     networks = {found["name"]: found["id"] for found in cloud.call("GET", "network", "/v2.0/networks")["networks"]}
 
-    def boot(name, vcpus=1, properties=(), **order):
+    def boot(name, vcpus=1, properties=(), lan=None, **order):
         if changes := [{"op": "add", "path": f"/{key}", "value": value} for key, value in properties]:
             patch = {"Content-Type": "application/openstack-images-v2.1-json-patch"}
             cloud.call("PATCH", "image", f"/v2/images/{image}", data=json.dumps(changes), headers=patch)
-        port = {"network_id": networks["private"], "security_groups": [group]}
+        port = {"network_id": lan or networks["private"], "security_groups": [group]}
         port = cloud.create("network", "/v2.0/ports", port=port)["id"]
         floating = {"floating_network_id": networks["public"], "port_id": port}
-        address = cloud.create("network", "/v2.0/floatingips", floatingip=floating)["floating_ip_address"]
+        if not lan:
+            address = cloud.create("network", "/v2.0/floatingips", floatingip=floating)["floating_ip_address"]
         flavor = cloud.create("compute", "/v2.1/flavors", flavor={"name": name, "ram": 128, "vcpus": vcpus, "disk": 1})
         order |= {"imageRef": image, "flavorRef": flavor["id"], "key_name": "key", "networks": [{"port": port}]}
         created = cloud.create("compute", "/v2.1/servers", server={"name": name, **order})["id"]
@@ -132,6 +133,10 @@ def boot(server, cloud):
             return run(command)
 
         wait_until("the guest is active", is_active)
+        if lan:
+            path = f"/v2.0/ports/{port}"
+            [lease] = wait_until("a lease", lambda: cloud.call("GET", "network", path)["port"]["fixed_ips"])
+            address = lease["ip_address"]
         return created, in_guest
 
     return boot
@@ -243,6 +248,23 @@ def test_a_reboot_shuts_the_guest_down_and_starts_it_again(server, cloud, guest)
     server.reboot()
     assert guest("cat /root/note") == "synced\nunsynced\n"
     assert cloud.s3().get_object(Bucket="installed", Key="report")["Body"].read() == b"kept" * 100_000
+
+
+def test_a_guest_is_directly_on_the_lan_of_the_only_card(server, cloud, boot):
+    """The other computer is the LAN's DHCP server, and its ssh connection uses the card that is attached."""
+    server.run("sudo kodiak lan attach eth0")
+    [lan] = cloud.call("GET", "network", "/v2.0/networks?name=lan")["networks"]
+    dhcp = ["dnsmasq", "--no-daemon", "--conf-file=/dev/null", "--port=0", "--leasefile-ro", "--interface=lan"]
+    with subprocess.Popen([*dhcp, "--dhcp-range=192.168.77.100,192.168.77.149"]) as office:
+        try:
+            created, leased = boot("leased", lan=lan["id"], availability_zone="nova")
+            assert leased("ip -o -4 address show eth0").split()[3].startswith("192.168.77.1")
+            assert len(leased("yes | head -c 1000000")) == 1000000
+            assert leased(f"nc -w 60 {ADDRESS} 22 -e true && echo yes") == "yes\n"
+            assert "It is connected." in server.run("sudo kodiak lan show").splitlines()[1]
+        finally:
+            office.kill()
+    cloud.call("DELETE", "compute", f"/v2.1/servers/{created}")
 
 
 def test_kvm_accepts_several_queues_and_hyper_v_features(server, cloud, boot):

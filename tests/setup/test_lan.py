@@ -60,7 +60,7 @@ def in_namespace(machine: Machine, *command: str) -> str:
 
 def send_as_guest(cloud: GuestCloud, frames: list[bytes]) -> None:
     """The guest has no tool for raw frames, so they enter the switch at its tap."""
-    machine, tap = host(cloud), "tap" + port(cloud)["id"][:11]
+    machine, tap = host(cloud), "tap" + port(cloud)["id"].replace("-", "")[:12]
     for frame in frames:
         in_namespace(machine, "ovs-ofctl", "-OOpenFlow15", "packet-out", "br-int", tap, "table", frame.hex())
 
