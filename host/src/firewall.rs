@@ -218,12 +218,12 @@ fn ruleset(denied: &Denied, links: &Links) -> String {
     )
 }
 
-/// Tunnel packets are accepted from the tunnel device only, even if they match a tracked connection.
+/// Tunnel packets are accepted from the tunnel devices only, even if they match a tracked connection.
 fn kernel_tunnel_rules() -> String {
     format!(
-        r#"add rule inet kodiak early iifname "br-tun" udp dport {GENEVE_PORT} accept
+        r#"add rule inet kodiak early iifname {{ "br-tun", "underlay" }} udp dport {GENEVE_PORT} accept
         insert rule inet kodiak input udp dport {GENEVE_PORT} drop
-        insert rule inet kodiak input iifname "br-tun" accept
+        insert rule inet kodiak input iifname {{ "br-tun", "underlay" }} accept
         "#
     )
 }

@@ -96,6 +96,7 @@ impl Host {
         self.restore_ra_guards().await?;
         if !self.is_system() {
             self.configure_tunnel().await?;
+            self.offer_underlay()?;
         }
         match settings.backend {
             Backend::Ovn if self.serves_southbound() && !self.is_standby() => self.listen_southbound().await,

@@ -68,6 +68,11 @@ async fn examine(host: &Host, driver: Option<Driver>) -> Findings {
         if problem.is_none() && !host.supports_offloads() {
             notes.push("Open vSwitch uses its slow userspace datapath, without offloads.".into());
         }
+        if problem.is_none() && host.supports_offloads() && host.has_userspace_tunnels() {
+            notes.push(
+                "Traffic to other hosts passes a slow userspace process. See `kodiak lan attach`.".into(),
+            );
+        }
         checks.push(check("a test guest starts", problem, fix));
         let vhost = std::fs::File::options().read(true).write(true).open("/dev/vhost-net");
         if let Some(error) = vhost.err().filter(|_| driver == Driver::Kvm) {

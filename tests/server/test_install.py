@@ -239,6 +239,25 @@ def test_a_joined_host_has_its_guest_on_the_lan_or_reports_an_older_ovn(server, 
             assert len(remote("yes | head -c 1000000")) == 1000000
             neighbour = guest("ip -o -4 address show eth0").split()[3].split("/")[0]
             assert remote(f"nc -w 60 {neighbour} 22 -e true && echo yes") == "yes\n"
+
+            def counted():
+                """The bytes that the kernel has carried to and from the other host, which still uses slirp4netns."""
+                shown = server.attempt("cat /sys/class/net/kodiaku*/statistics/?x_bytes") or "0 0"
+                return min(map(int, shown.split()))
+
+            def crosses_the_kernel():
+                before = counted()
+                assert len(remote("yes | head -c 1000000")) == 1000000
+                remote(f"ping -c 20 -i 0.2 -s 1400 {CLIENT} | grep ' 0% packet loss'")
+                return counted() > before + 20 * 1400
+
+            assert "userspace process" in server.run("sudo kodiak doctor")
+            server.run("sudo kodiak lan attach eth0")
+            wait_until("the kernel carries the tunnel", lambda: server.attempt("sudo nft list ruleset | grep incoming"))
+            assert crosses_the_kernel()
+            assert "userspace process" not in server.run("sudo kodiak doctor")
+            server.run("sudo kodiak lan detach")
+            assert not crosses_the_kernel()
         finally:
             kodiak("down")
 

@@ -27,7 +27,7 @@ const REMOVE_LOOP: &str = r#"
     ip link delete dev "$1" 2> /dev/null || exit 0
     ip link set dev "$2" promisc off || true"#;
 
-async fn run(script: &'static str, arguments: &[&str]) -> Result<String> {
+pub(super) async fn run(script: &'static str, arguments: &[&str]) -> Result<String> {
     let name = "connecting the LAN";
     process::run(name, process::command("sh").args(["-ec", script, name]).args(arguments)).await
 }
@@ -57,12 +57,12 @@ fn is_advertised(address: &Value, prefix: Ipv6Net) -> bool {
     address["dynamic"] == true && prefix.prefix_len() == 64
 }
 
-fn mtu(device: &Value) -> u16 {
+pub(super) fn mtu(device: &Value) -> u16 {
     device["mtu"].as_u64().map_or(1500, |mtu| mtu.try_into().unwrap_or(u16::MAX))
 }
 
 impl Trunk {
-    fn device(&self, kind: char) -> String {
+    pub(super) fn device(&self, kind: char) -> String {
         format!("kodiak{kind}{:08x}", self.id)
     }
 
@@ -98,11 +98,12 @@ impl Trunk {
 
     /// Undoes what the helper has done to the machine. It needs `CAP_NET_ADMIN`.
     pub async fn disconnect(&self) -> Result<()> {
+        self.remove_underlay().await?;
         run(REMOVE_LOOP, &[&self.device('m'), &self.interface, &self.device('t')]).await.map(drop)
     }
 
-    async fn has_rules(&self) -> Result<bool> {
-        Ok(run("exec nft list tables netdev", &[]).await?.contains(&self.device('t')))
+    pub(super) async fn has_rules(&self, table: &str) -> Result<bool> {
+        Ok(run("exec nft list tables netdev", &[]).await?.contains(table))
     }
 }
 
@@ -141,7 +142,7 @@ impl Host {
         let own_mac = device["address"].as_str().unwrap_or_default();
         let wanted = format!("{} {own_mac}", device["ifindex"]);
         let is_bridge = device["linkinfo"]["info_kind"] == "bridge";
-        if *applied != wanted || !is_bridge && !trunk.has_rules().await? {
+        if *applied != wanted || !is_bridge && !trunk.has_rules(&outside).await? {
             // A kernel without IPv6 refuses this.
             let _ = ip(&["link", "set", "dev", &outside, "addrgenmode", "none"]).await;
             if self.datapath() == Datapath::Netdev {

@@ -2,10 +2,12 @@
 //!
 //! A helper with `CAP_NET_ADMIN` puts the device `trunk` into the namespace, and connects its other end to an interface of
 //! the machine (`link`). In the namespace, the bridge `br-lan` gives it to OVN as the physical network
-//! [`LAN_PHYSICAL_NETWORK`]. `leases` notes the addresses that the LAN's DHCP server gives to guests.
+//! [`LAN_PHYSICAL_NETWORK`]. `leases` notes the addresses that the LAN's DHCP server gives to guests, and `underlay`
+//! uses the same interface for tunnel packets.
 
 mod leases;
 mod link;
+mod underlay;
 
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
@@ -148,6 +150,7 @@ impl Host {
         if !self.is_complete() {
             return Ok(());
         }
+        self.route_underlay().await?;
         let wanted = if self.offers_lan() { Some(self.read_leases().await?) } else { None };
         if wanted == *applied {
             return Ok(());

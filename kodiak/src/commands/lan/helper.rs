@@ -14,12 +14,14 @@ struct Helper<'a> {
     trunk: Option<Trunk>,
     /// See [`Host::connect_trunk`].
     applied: String,
+    /// See [`Host::connect_underlay`].
+    underlay: Option<String>,
 }
 
 pub async fn serve(host: &Host, interface: &str) -> Result<()> {
     process::log();
     tracing::info!(interface, "keeping the LAN connected while servers run");
-    let mut helper = Helper { host, interface, trunk: None, applied: String::new() };
+    let mut helper = Helper { host, interface, trunk: None, applied: String::new(), underlay: None };
     let mut last = None;
     loop {
         let problem = helper.connect().await.err().map(|error| error.to_string());
@@ -51,9 +53,8 @@ impl Helper<'_> {
             former.disconnect().await?;
         }
         self.trunk = wanted;
-        match &self.trunk {
-            Some(trunk) => self.host.connect_trunk(trunk, &mut self.applied).await,
-            None => Ok(()),
-        }
+        let Some(trunk) = &self.trunk else { return Ok(()) };
+        let guests = self.host.connect_trunk(trunk, &mut self.applied).await;
+        guests.and(self.host.connect_underlay(trunk, &mut self.underlay).await)
     }
 }
