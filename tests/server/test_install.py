@@ -88,7 +88,7 @@ def cloud(server, tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def boot(server, cloud):
-    """A function that creates a server with a floating IP or on `lan`, and returns its ID and a function that runs ssh."""
+    """A function that creates a server, and returns its ID and a function that runs ssh."""
     formats = {"disk_format": "qcow2", "container_format": "bare"}
     image = cloud.call("POST", "image", "/v2/images", json={"name": "guest", **formats})["id"]
     disk, octets = Path(os.environ["KODIAK_GUEST_IMAGE"]).read_bytes(), {"Content-Type": "application/octet-stream"}
