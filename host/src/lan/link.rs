@@ -20,7 +20,7 @@ pub(crate) async fn list(arguments: &[&str]) -> Result<Vec<Value>> {
 }
 
 /// The machine's IPv4 addresses, with their prefix lengths.
-pub(super) async fn addresses() -> Result<Vec<Ipv4Net>> {
+pub(crate) async fn addresses() -> Result<Vec<Ipv4Net>> {
     let parse = |entry: &Value| format!("{}/{}", entry["local"].as_str()?, entry["prefixlen"]).parse().ok();
     let devices = list(&["-4", "address", "show"]).await?;
     Ok(devices
