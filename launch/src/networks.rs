@@ -191,7 +191,7 @@ impl Cloud {
     /// The external network for floating IPs of this network, if it can have any. It creates a missing router.
     pub(crate) async fn route_out(&self, id: &str) -> Result<Option<String>> {
         let network = self.network(id).await?;
-        if network.is_external || !self.has_routers().await? {
+        if network.is_external || network.is_lan || !self.has_routers().await? {
             return Ok(None);
         }
         if let Some(external) = self.existing_route(&network.named).await? {

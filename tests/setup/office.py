@@ -15,6 +15,7 @@ from framework import run
 OFFICE = f"{NETWORK}.1"
 PREFIX = "fd93::"
 LEASES = [f"{NETWORK}.{number}" for number in range(100, 150)]
+EVERYONE = "ff:ff:ff:ff:ff:ff"
 
 ETH_P_ALL = 3
 SOL_PACKET = 263
@@ -95,12 +96,20 @@ def _mac(text: str) -> bytes:
     return bytes.fromhex(text.replace(":", ""))
 
 
-def udp(mac: str, source: tuple[str, int], destination: tuple[str, int], payload: bytes) -> bytes:
-    """A frame that every machine receives."""
+def udp(mac: str, source: tuple[str, int], destination: tuple[str, int], payload: bytes, to: str = EVERYONE) -> bytes:
+    """A frame from the MAC address `mac` to the MAC address `to`."""
     datagram = struct.pack("!HHHH", source[1], destination[1], 8 + len(payload), 0) + payload
     addresses = socket.inet_aton(source[0]) + socket.inet_aton(destination[0])
     header = struct.pack("!BBHIBBH", 0x45, 0, 20 + len(datagram), 0, 64, socket.IPPROTO_UDP, 0) + addresses
-    return b"\xff" * 6 + _mac(mac) + b"\x08\x00" + _with_checksum(header, 10) + datagram
+    return _mac(to) + _mac(mac) + b"\x08\x00" + _with_checksum(header, 10) + datagram
+
+
+def acknowledge_lease(mac: str, lease: str, destination: str, to: str) -> None:
+    """Sends a DHCP reply that nobody has asked for."""
+    reply = b"\x02" + bytes(15) + socket.inet_aton(lease) + bytes(8) + _mac(mac)
+    reply = reply.ljust(236, b"\0") + bytes.fromhex("63825363 350105 ff")
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as wire:
+        wire.sendto(udp("02:00:00:00:01:00", (OFFICE, 67), (destination, 68), reply, to), (BRIDGE, 0))
 
 
 def arp(mac: str, claimed: str, padding: bytes) -> bytes:

@@ -76,13 +76,17 @@ def test_the_guest_has_a_lease_its_key_and_its_user_data(cloud: GuestCloud) -> N
 
 
 def test_broadcasts_multicasts_and_the_lans_ipv6_work(cloud: GuestCloud) -> None:
-    cloud.ssh("echo 0 >/proc/sys/net/ipv4/icmp_echo_ignore_broadcasts")
-    for group in f"{NETWORK}.255", "224.0.0.1":
-        wait_until(
-            f"the guest answers {group}",
-            lambda group=group: run("busybox", "ping", "-Ilan", "-c2", "-w2", group, check=False).stdout,
-            accept=lambda printed: f"from {cloud.address}:" in printed,
-        )
+    def received() -> int:
+        names, counts = (line.split() for line in cloud.ssh("grep ^Icmp: /proc/net/snmp").splitlines())
+        return int(counts[names.index("InMsgs")])
+
+    def arrives(group: str) -> bool:
+        before = received()
+        run("busybox", "ping", "-Ilan", "-c1", "-w1", group, check=False)
+        return received() > before
+
+    for group in f"{NETWORK}.255", "255.255.255.255", "224.0.0.1":
+        wait_until(f"the guest receives {group}", lambda group=group: arrives(group), 30)
     with Capture() as capture:
         cloud.ssh(f"ping -c1 -W1 -p 77 {NETWORK}.255; ping -c1 -W1 -p 66 224.0.0.1; true")
         wait_until("the guest's packets", lambda: capture.has(b"\x77" * 32) and capture.has(b"\x66" * 32))
@@ -119,25 +123,16 @@ def test_only_an_exempt_port_forges_or_serves_and_none_reaches_the_tunnels(cloud
 
 def test_a_routed_dhcp_reply_gives_the_guest_no_other_address(cloud: GuestCloud) -> None:
     mac, wanted = port(cloud)["mac_address"], f"{NETWORK}.77"
-    reply = b"\x02" + bytes(15) + socket.inet_aton(wanted) + bytes(8) + bytes.fromhex(mac.replace(":", ""))
-    reply = reply.ljust(236, b"\0") + bytes.fromhex("63825363 350105 ff")
 
-    def leases() -> str:
-        return in_namespace(host(cloud), "nft", "list", "sets", "netdev")
+    office.acknowledge_lease(mac, wanted, cloud.address, mac)
+    assert pings(cloud, OFFICE)
+    noted = in_namespace(host(cloud), "nft", "list", "sets", "netdev")
+    assert [socket.inet_aton(it).hex().lstrip("0") in noted for it in (cloud.address, wanted)] == [True, False]
 
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as router:
-        router.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        router.bind((OFFICE, 67))
-        router.sendto(reply, (cloud.address, 68))
-        assert pings(cloud, OFFICE)
-        assert socket.inet_aton(cloud.address).hex().lstrip("0") in leases()
-        assert socket.inet_aton(wanted).hex().lstrip("0") not in leases()
-
-        # Only a machine of the LAN can broadcast.
-        router.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
-        for address in wanted, cloud.address:
-            router.sendto(reply.replace(socket.inet_aton(wanted), socket.inet_aton(address)), (f"{NETWORK}.255", 68))
-            wait_until("the new lease", lambda address=address: port(cloud)["fixed_ips"][0]["ip_address"] == address)
+    # Only a machine of the LAN can broadcast.
+    for address in wanted, cloud.address:
+        office.acknowledge_lease(mac, address, "255.255.255.255", office.EVERYONE)
+        wait_until("the new lease", lambda address=address: port(cloud)["fixed_ips"][0]["ip_address"] == address)
     wait_until("the guest answers again", cloud.answers)
 
 
