@@ -218,12 +218,17 @@ def test_an_interrupted_import_leaves_no_image(node, images):
 
 @pytest.mark.long
 def test_memory_does_not_grow_with_the_disk(node, tmp_path):
-    file = tmp_path / "vm.ova"
-    file.write_bytes(start(descriptor(("a",))) + header("a", size=512 << 20))
-    os.truncate(file, 513 << 20)
-    command = [os.environ["KODIAK"], "server", "import", file, "large", "--yes", "--data", node.folder]
-    peak_kib = int(run("time", "--format=%M", *command).stderr.split()[-1])
-    assert peak_kib < 150 << 10
+    def peak_mib(size_mib):
+        file = tmp_path / "vm.ova"
+        file.write_bytes(start(descriptor(("a",))) + header("a", size=size_mib << 20))
+        os.truncate(file, (size_mib + 1) << 20)
+        command = [os.environ["KODIAK"], "server", "import", file, f"large{size_mib}", "--yes", "--data", node.folder]
+        return int(run("time", "--format=%M", *command).stderr.split()[-1]) >> 10
+
+    # The peak includes the pages of the program, whose size depends on the build.
+    small, large = peak_mib(8), peak_mib(512)
+    print(f"{small} MiB for a small disk, {large} MiB for a large one")
+    assert large - small < 24
 
 
 @pytest.mark.long
