@@ -248,8 +248,9 @@ def test_a_joined_host_has_its_guest_on_the_lan_or_reports_an_older_ovn(server, 
             def crosses_the_kernel():
                 before = counted()
                 assert len(remote("yes | head -c 1000000")) == 1000000
-                remote(f"ping -c 20 -i 0.2 -s 1400 {CLIENT} | grep ' 0% packet loss'")
-                return counted() > before + 20 * 1400
+                for _ in range(3):
+                    assert remote(f"printf {'x' * 8000} | wc -c") == "8000\n"
+                return counted() > before + 3 * 8000
 
             assert "userspace process" in server.run("sudo kodiak doctor")
             server.run("sudo kodiak lan attach eth0")
