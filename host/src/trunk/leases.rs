@@ -16,6 +16,8 @@ use crate::{Host, METADATA_ADDRESS, tap_name};
 pub const LEASE_OPTION: &str = "lease:";
 const TABLE: &str = "kodiak_lease_";
 const FILE: &str = "live/leases";
+/// Exists once the namespace has had a port with a lease.
+const WATCHED_FILE: &str = "live/watches-leases";
 
 /// The offsets are in bits from the UDP header: a reply, for the guest's MAC address `$3`, with an address, that is no offer.
 /// `$4` is OVN's own DHCP server.
@@ -32,10 +34,7 @@ const WATCH: &str = r#"
         add rule netdev $1 replies ether daddr ff:ff:ff:ff:ff:ff $reply update @leases { @th,192,32 } accept
         add rule netdev $1 replies ip daddr < 224.0.0.0 $reply update @leases { @nh,128,32 }""#;
 const FORGET: &str = r#"nft delete table netdev "$1" 2> /dev/null || true"#;
-/// The helper cannot bring a new device up, because it does not enter the namespace.
-const LIST: &str = r#"
-    ip link set dev trunk up 2> /dev/null || true
-    exec nft --json list sets netdev"#;
+const LIST: &str = "exec nft --json list sets netdev";
 
 impl Host {
     /// Starts to note the leases of a plugged port, if this host is on the LAN.
@@ -52,6 +51,7 @@ impl Host {
                 "the port {port:?} or its MAC address {mac:?} is not valid"
             )));
         }
+        self.folder().write(WATCHED_FILE, "")?;
         let arguments = [format!("{TABLE}{port}"), tap_name(port), digits, METADATA_ADDRESS.to_string()];
         self.namespace()?.script("nft", WATCH, &arguments.each_ref().map(String::as_str)).await.map(drop)
     }
@@ -65,6 +65,9 @@ impl Host {
 
     /// The leases of the last hour, as entries of `ovn-cms-options`.
     pub(super) async fn read_leases(&self) -> Result<String> {
+        if !self.folder().join(WATCHED_FILE).exists() {
+            return Ok(String::new());
+        }
         let listed = self.namespace()?.script("nft", LIST, &[]).await?;
         let listed = serde_json::from_str(&listed)
             .map_err(|error| Error::program("nft", format!("unexpected output: {error}")))?;

@@ -61,7 +61,17 @@ pub(super) fn mtu(device: &Value) -> u16 {
     device["mtu"].as_u64().map_or(1500, |mtu| mtu.try_into().unwrap_or(u16::MAX))
 }
 
+/// An attribute of one of the machine's devices. Reading it starts no program.
+fn attribute(device: &str, name: &str) -> Option<String> {
+    std::fs::read_to_string(format!("/sys/class/net/{device}/{name}")).ok().map(|text| text.trim().to_owned())
+}
+
 impl Trunk {
+    /// Whether both ends of a veth are known to be up.
+    pub(super) fn is_up(&self, kind: char) -> bool {
+        attribute(&self.device(kind), "operstate").is_some_and(|state| state == "up")
+    }
+
     pub(super) fn device(&self, kind: char) -> String {
         format!("kodiak{kind}{:08x}", self.id)
     }
@@ -108,10 +118,20 @@ impl Trunk {
 }
 
 impl Host {
+    /// Changes when the helper of `interface` has work, except after a flush of the machine's nftables. It starts no program.
+    pub fn lan_fingerprint(&self, interface: &str) -> String {
+        let (trunk, lan) = (self.trunk().ok().flatten(), self.lan().ok().flatten());
+        let namespace = self.private_member().map(|member| member.pid);
+        let inside = [DEVICE, crate::lan::DEVICE].map(|device| self.has_device(device));
+        let outside = ["ifindex", "address", "mtu"].map(|name| attribute(interface, name));
+        let underlay = (self.offered_underlay().ok(), trunk.as_ref().map(|trunk| trunk.is_up('u')));
+        format!("{trunk:?} {lan:?} {namespace:?} {inside:?} {outside:?} {underlay:?}")
+    }
+
     /// Whether the guests' frames reach the LAN. `None` while there is no namespace.
     pub fn is_trunk_connected(&self, trunk: &Trunk) -> Option<bool> {
-        let state = |device: &str| std::fs::read_to_string(format!("/sys/class/net/{device}/operstate")).ok();
-        let is_up = |device: &str| state(device).is_some_and(|it| matches!(it.trim(), "up" | "unknown"));
+        let state = |device: &str| attribute(device, "operstate");
+        let is_up = |device: &str| state(device).is_some_and(|it| matches!(it.as_str(), "up" | "unknown"));
         // The helper brings its device up last. This process may have the sysfs of another network namespace.
         let outside = trunk.device('t');
         let has_carrier = state(&outside).is_none() || is_up(&outside) && is_up(&trunk.interface);

@@ -39,6 +39,8 @@ const CREATE_BRIDGE: &str = r#"
     printf '%s\n' "priority=1,udp,tp_dst=$2,actions=drop" "priority=1,ipv6,ipv6_src=fe80::/10,ip_dscp=$3,actions=drop" \
         priority=0,actions=NORMAL | ovs-ofctl --timeout=60 replace-flows br-lan -"#;
 const REMOVE_BRIDGE: &str = "exec ovs-vsctl --timeout=60 --if-exists del-br br-lan";
+/// The helper cannot do this, because it does not enter the namespace.
+const RAISE_DEVICE: &str = "ip link set dev trunk up 2> /dev/null || true";
 const REMOVE_DEVICE: &str = "ip link delete dev trunk 2> /dev/null || true";
 
 /// The interface through which this host's guests are on the LAN.
@@ -137,7 +139,7 @@ impl Host {
         let (mut applied, mut is_failing) = (self.offers_lan().then(String::new), false);
         loop {
             tokio::time::sleep(FOLLOW_INTERVAL).await;
-            let result = self.refresh_trunk(&mut applied).await;
+            let result = self.refresh_trunk(&mut applied, is_failing).await;
             if let Some(error) = result.as_ref().err().filter(|_| !is_failing) {
                 tracing::warn!(%error, "failed to update the connection to the LAN; retrying");
             }
@@ -146,11 +148,18 @@ impl Host {
     }
 
     /// `applied` has the leases that OVN was last told, or is `None` without a trunk.
-    async fn refresh_trunk(&self, applied: &mut Option<String>) -> Result<()> {
+    async fn refresh_trunk(&self, applied: &mut Option<String>, is_retry: bool) -> Result<()> {
         if !self.is_complete() {
             return Ok(());
         }
-        self.route_underlay().await?;
+        if let Ok(Some(trunk)) = self.trunk() {
+            if self.has_trunk_device() == Some(true) && !trunk.is_up('t') {
+                self.namespace()?.script("ip", RAISE_DEVICE, &[]).await?;
+            }
+            if is_retry || !trunk.is_up('u') {
+                self.route_underlay().await?;
+            }
+        }
         let wanted = if self.offers_lan() { Some(self.read_leases().await?) } else { None };
         if wanted == *applied {
             return Ok(());

@@ -79,10 +79,13 @@ impl Host {
         self.folder().write(FILE, &address.map(|address| address.to_string()).unwrap_or_default())
     }
 
+    pub(super) fn offered_underlay(&self) -> Result<Option<Ipv4Addr>> {
+        Ok(self.folder().read(FILE)?.and_then(|text| text.parse().ok()))
+    }
+
     /// The tunnel address with its prefix length, if the kernel can forward its packets on the interface.
     async fn underlay_address(&self, interface: &str) -> Result<Option<Ipv4Net>> {
-        let offered = self.folder().read(FILE)?.and_then(|text| text.parse::<Ipv4Addr>().ok());
-        let Some(offered) = offered else { return Ok(None) };
+        let Some(offered) = self.offered_underlay()? else { return Ok(None) };
         let on_interface = format!("{offered}/32");
         let shown = ip(&["-oneline", "address", "show", "dev", interface, "to", &on_interface]).await?;
         // Forwarding would bypass IPsec. A kernel without it refuses the command.

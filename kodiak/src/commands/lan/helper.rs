@@ -1,12 +1,15 @@
 //! `kodiak lan serve`: the privileged process that keeps one interface connected to the host's namespace.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use kodiak_host::{Host, Trunk};
 use kodiak_node::process;
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// A check starts several programs. While nothing changes, a slow machine waits this many times as long as the last check took.
+const IDLE_FACTOR: u32 = 30;
+const MAX_IDLE: Duration = Duration::from_secs(60);
 
 struct Helper<'a> {
     host: &'a Host,
@@ -24,6 +27,7 @@ pub async fn serve(host: &Host, interface: &str) -> Result<()> {
     let mut helper = Helper { host, interface, trunk: None, applied: String::new(), underlay: None };
     let mut last = None;
     loop {
+        let (fingerprint, started) = (host.lan_fingerprint(interface), Instant::now());
         let problem = helper.connect().await.err().map(|error| error.to_string());
         if let Some(error) = problem.as_ref().filter(|_| problem != last) {
             tracing::warn!(interface, error, "failed to connect the LAN");
@@ -32,7 +36,12 @@ pub async fn serve(host: &Host, interface: &str) -> Result<()> {
             tracing::info!(interface, "the LAN's problem has cleared");
         }
         last = problem;
+
+        let due = Instant::now() + (started.elapsed() * IDLE_FACTOR).min(MAX_IDLE);
         tokio::time::sleep(INTERVAL).await;
+        while last.is_none() && Instant::now() < due && host.lan_fingerprint(interface) == fingerprint {
+            tokio::time::sleep(INTERVAL).await;
+        }
     }
 }
 
