@@ -161,6 +161,17 @@ impl Networks {
         })
     }
 
+    /// Whether the service has learnt that this machine is attached to the LAN, and so binds the LAN's ports to it.
+    pub fn knows_host_on_lan(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let own =
+                self.host.settings().tunnel_address.unwrap_or(std::net::Ipv4Addr::LOCALHOST).to_string();
+            let agents = store::agents(&mut *self.db.read().await?).await?;
+            let mut own = agents.iter().filter(|agent| agent.details.tunnel_address.as_ref() == Some(&own));
+            Ok(own.any(|agent| agent.details.bridge_mappings.contains_key(kodiak_host::LAN_PHYSICAL_NETWORK)))
+        })
+    }
+
     async fn commit(&self, db: kodiak_service::db::Write) -> Result<()> {
         db.commit().await?;
         self.changed.notify_one();

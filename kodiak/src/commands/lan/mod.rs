@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -20,7 +21,7 @@ use kodiak_node::config::host_folder;
 use kodiak_node::config::settings::{Settings, host};
 use kodiak_node::control_plane::binding;
 use kodiak_node::operator;
-use kodiak_node::output::say;
+use kodiak_node::output::{complain, say};
 use kodiak_service::queue::{Queue, QueueSettings};
 
 const ATTACH: &str = "Example: sudo kodiak lan attach eno1
@@ -33,6 +34,7 @@ No other machine or DHCP server may use the range. Its first address is the rout
 Run it again to change the range.";
 const SERVE: &str = "Example: sudo kodiak lan serve br0 --data /srv/kodiak
 It needs CAP_NET_ADMIN. With the package, `kodiak lan attach` or `enable` starts it as kodiak-lan@INTERFACE.service.";
+const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const UNIT_FILE: &str = "/usr/lib/systemd/system/kodiak-lan@.service";
 /// Tells a child that its parent takes care of the helper.
 const CHILD: &str = "KODIAK_LAN_CHILD";
@@ -245,10 +247,14 @@ impl Machine {
 
         let before = self.host.trunk().ok().flatten();
         let store = async {
-            if let Some(settings) = &self.settings {
-                self.networks(settings).await?.ensure_lan_network(&facts).await?;
+            let Some(settings) = &self.settings else { return Ok(self.host.set_trunk(Some(&trunk)).await?) };
+            let networks = self.networks(settings).await?;
+            networks.ensure_lan_network(&facts).await?;
+            self.host.set_trunk(Some(&trunk)).await?;
+            if self.host.is_trunk_connected(&trunk).is_some() {
+                wait_until_known(&networks).await;
             }
-            Ok(self.host.set_trunk(Some(&trunk)).await?)
+            Ok(())
         };
         if !self.change(self.audited(Some(interface), store)).await? {
             return Ok(());
@@ -345,6 +351,18 @@ impl Machine {
             None => say!("No server has started yet. The helper must run by then: {command}"),
         }
         Ok(())
+    }
+}
+
+/// A running host takes some seconds to report the LAN, and until then a launch on it is refused.
+async fn wait_until_known(networks: &Networks) {
+    let known = async {
+        while !matches!(networks.knows_host_on_lan().await, Ok(true)) {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+    };
+    if tokio::time::timeout(REPORT_TIMEOUT, known).await.is_err() {
+        complain(format_args!("Warning: this machine has not reported the LAN yet. Check that Kodiak runs."));
     }
 }
 
