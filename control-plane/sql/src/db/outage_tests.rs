@@ -1,6 +1,12 @@
 //! Timeouts and reconnection on a real PostgreSQL server. tests/operator/ has the tests with network failures.
 
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
+
+use tokio::net::{UnixListener, UnixStream};
 
 use super::{Database, DatabaseSettings, Migration, execute, is_transient, without_timeouts};
 use crate::error::Error;
@@ -105,6 +111,44 @@ async fn the_servers_default_isolation_level_is_not_used() {
         let mut db = database.write().await.unwrap();
         assert_eq!(level(&mut db).await, "read committed");
         db.commit().await.unwrap();
+    })
+    .await;
+}
+
+/// Relays a Unix socket, and records the largest number of connections that were being opened at once.
+async fn slow_relay(listener: UnixListener, server: PathBuf, most_at_once: Arc<AtomicUsize>) {
+    let opening = Arc::new(AtomicUsize::new(0));
+    loop {
+        let (mut client, _) = listener.accept().await.unwrap();
+        let (server, opening) = (server.clone(), opening.clone());
+        most_at_once.fetch_max(opening.fetch_add(1, SeqCst) + 1, SeqCst);
+        tokio::spawn(async move {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            opening.fetch_sub(1, SeqCst);
+            let mut server = UnixStream::connect(server).await.unwrap();
+            let _ = tokio::io::copy_bidirectional(&mut client, &mut server).await;
+        });
+    }
+}
+
+#[tokio::test]
+async fn a_new_pool_opens_its_connections_one_at_a_time() {
+    const SOCKET: &str = ".s.PGSQL.5432";
+    on_each_kind(async |settings| {
+        let Some((url, folder)) = settings.url.as_ref().and_then(|url| url.expose().split_once("?host="))
+        else {
+            return;
+        };
+        let (own, most_at_once) = (tempfile::tempdir().unwrap(), Arc::new(AtomicUsize::new(0)));
+        let listener = UnixListener::bind(own.path().join(SOCKET)).unwrap();
+        let relay = tokio::spawn(slow_relay(listener, Path::new(folder).join(SOCKET), most_at_once.clone()));
+        let url = kodiak_auth::Secret::new(format!("{url}?host={}", own.path().display()));
+        let database =
+            Database::open(&DatabaseSettings { url: Some(url), ..settings.clone() }).await.unwrap();
+
+        let connections = futures_util::future::try_join_all((0..6).map(|_| database.read())).await.unwrap();
+        assert_eq!((connections.len(), most_at_once.load(SeqCst)), (6, 1));
+        relay.abort();
     })
     .await;
 }

@@ -15,7 +15,7 @@ use sqlx::any::AnyPoolOptions;
 use sqlx::pool::PoolConnection;
 use sqlx::postgres::{PgConnectOptions, PgConnection};
 use sqlx::{Any, AnyConnection, AnyPool, AssertSqlSafe, ConnectOptions, Connection, Executor};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::timeouts::{self, CONNECT, PING, WAIT};
@@ -56,6 +56,9 @@ pub(super) struct Pool {
     opened: Instant,
     /// Counts the connections that were handed out, which tells a busy pool from a stuck one.
     acquired: AtomicU64,
+    /// Connections are opened one at a time. On a busy machine, a pool's worth of concurrent handshakes can all miss
+    /// [`CONNECT`], and so would those of each pool that replaces it.
+    opening: Semaphore,
 }
 
 impl Postgres {
@@ -312,6 +315,7 @@ impl Pool {
             index,
             opened: Instant::now(),
             acquired: AtomicU64::new(0),
+            opening: Semaphore::new(1),
         }
     }
 
@@ -323,7 +327,7 @@ impl Pool {
     async fn acquire(&self) -> Result<PoolConnection<Any>, sqlx::Error> {
         let mut connection = tokio::select! {
             biased;
-            connection = self.connections.acquire() => connection?,
+            connection = self.reuse_or_open() => connection?,
             () = self.closed() => return Err(sqlx::Error::PoolClosed),
             () = self.stalled() => return Err(sqlx::Error::PoolTimedOut),
         };
@@ -335,6 +339,13 @@ impl Pool {
         }
         self.acquired.fetch_add(1, Ordering::Relaxed);
         Ok(connection)
+    }
+
+    async fn reuse_or_open(&self) -> Result<PoolConnection<Any>, sqlx::Error> {
+        let pool = &self.connections;
+        let would_open = pool.num_idle() == 0 && pool.size() < pool.options().get_max_connections();
+        let _turn = if would_open { self.opening.acquire().await.ok() } else { None };
+        pool.acquire().await
     }
 
     /// Resolves when no caller has got a connection for [`CONNECT`].
