@@ -1,11 +1,12 @@
 //! Identifies processes across restarts of Kodiak, and runs short commands.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use rustix::fs::Access;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::process::Command;
 
@@ -96,9 +97,20 @@ pub fn search_path() -> OsString {
 
 /// A command that inherits none of Kodiak's environment, which may hold secrets.
 pub fn command(program: &str) -> Command {
-    let mut command = Command::new(program);
-    command.env_clear().env("PATH", search_path()).current_dir("/").stdin(Stdio::null());
+    let path = search_path();
+    // With a bare name and its own `PATH`, the standard library would fork this large process instead of using `posix_spawn`.
+    let mut command = Command::new(locate(program, &path).unwrap_or_else(|| program.into()));
+    command.arg0(program).env_clear().env("PATH", path).current_dir("/").stdin(Stdio::null());
     command
+}
+
+/// The file that a shell in `/` would run.
+fn locate(program: &str, path: &OsStr) -> Option<PathBuf> {
+    if program.contains('/') {
+        return None;
+    }
+    let mut files = std::env::split_paths(path).map(|folder| Path::new("/").join(folder).join(program));
+    files.find(|file| file.is_file() && rustix::fs::access(file, Access::EXEC_OK).is_ok())
 }
 
 /// Runs a command to its end and returns its output. `name` identifies it in errors.

@@ -101,16 +101,16 @@ struct Parts {
     lengths: Arc<Mutex<HashMap<String, i64>>>,
     /// Microseconds by which the database's clock is ahead of this machine's: leases go by one clock.
     ahead: Arc<AtomicI64>,
-    /// Set by the first worker of an agent session. From then on [`Queue::background`] polls for all of them.
-    has_sessions: Arc<AtomicBool>,
+    /// Set once [`Queue::background`] polls for all workers of this process.
+    is_polled: Arc<AtomicBool>,
 }
 
 impl Queue {
     /// Opens it over the database of the control plane. [`Queue::background`] has to run as well.
     pub async fn open(settings: QueueSettings, db: Database) -> Result<Queue> {
         let signals = Arc::new(Signals::new(db.postgres().is_some()));
-        let (lengths, ahead, has_sessions) = (Arc::default(), Arc::default(), Arc::default());
-        let parts = Parts { db, settings, signals, lengths, ahead, has_sessions };
+        let (lengths, ahead, is_polled) = (Arc::default(), Arc::default(), Arc::default());
+        let parts = Parts { db, settings, signals, lengths, ahead, is_polled };
         let queue = Queue(Arc::new(parts));
         queue.look_at_clock().await?;
         queue.measure().await?;

@@ -28,18 +28,16 @@ impl Queue {
                 _ = stop.changed() => {}
                 () = self.0.signals.carry(&self.0.db) => {}
                 () = self.look_after() => {}
-                () = self.poll_for_sessions() => {}
+                () = self.poll_for_workers() => {}
             }
         })
     }
 
-    /// One query a second finds retries, expired leases and lost wake-ups for the workers of all agent sessions.
-    async fn poll_for_sessions(&self) {
+    /// One query a second finds retries, expired leases and lost wake-ups for all workers.
+    async fn poll_for_workers(&self) {
+        self.0.is_polled.store(true, Ordering::Relaxed);
         loop {
             tokio::time::sleep(LOOK).await;
-            if !self.0.has_sessions.load(Ordering::Relaxed) {
-                continue;
-            }
             match self.due_topics().await {
                 Ok(due) => due.into_iter().for_each(|topic| self.0.signals.heard(&Signal::Topic(topic))),
                 Err(error) => tracing::debug!(%error, "failed to look for due jobs"),

@@ -65,7 +65,6 @@ impl<S: Send + Sync + 'static> Worker<S> {
     }
 
     pub(super) fn for_session(mut self) -> Worker<S> {
-        self.context.queue.0.has_sessions.store(true, Ordering::Relaxed);
         self.is_for_session = true;
         self
     }
@@ -133,10 +132,13 @@ impl<S: Send + Sync + 'static> Worker<S> {
                 taken.into_iter().for_each(|job| self.begin(running, job));
                 continue;
             }
+            let pause = if queue.0.is_polled.load(Ordering::Relaxed) { GREETING } else { LOOK };
+            let since_greeting = greeted.map(|greeted| greeted.elapsed()).unwrap_or_default();
+            let pause = pause.min(GREETING.saturating_sub(since_greeting));
             tokio::select! {
                 _ = news.changed() => more = true,
                 _ = running.join_next(), if more && !running.is_empty() => {}
-                () = tokio::time::sleep(LOOK), if !self.is_for_session => more = true,
+                () = tokio::time::sleep(pause), if !self.is_for_session => more = true,
             }
         }
     }
