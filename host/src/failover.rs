@@ -10,9 +10,12 @@ use parking_lot::Mutex;
 
 use crate::Host;
 use crate::error::Result;
+use crate::lan::Standing;
 
 /// Not empty on a standby. Commands in other processes read it.
 const STANDBY_FILE: &str = "live/ovn-standby";
+/// The network service reads the lease every three seconds, and a gateway announces itself every five.
+const RECENTLY: Duration = Duration::from_secs(12);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Stage {
@@ -35,8 +38,12 @@ pub(crate) struct State {
     /// What the daemons are configured for. It changes only under the folder's lock.
     applied: Stage,
     lease_ends: Option<Instant>,
-    /// Announcements on the LAN since the lease was gained.
-    announcements: u64,
+    /// When the network service last read or renewed the lease.
+    last_contact: Option<Instant>,
+    /// When another node last used the routers' address on the LAN.
+    other_gateway: Option<Instant>,
+    /// When a migrated guest last arrived.
+    arrival: Option<Instant>,
 }
 
 impl Host {
@@ -51,12 +58,9 @@ impl Host {
 
     /// Makes this node the active one. When the lease runs out, it still routes but serves no other hosts.
     pub fn promote_ovn(&self, lease: Duration) {
-        let had_lease = self.holds_ovn_lease();
         self.failover_state(|state| {
             state.lease_ends = Some(Instant::now() + lease);
-            if !had_lease {
-                state.announcements = 0;
-            }
+            state.last_contact = Some(Instant::now());
             if state.wanted == Stage::Standby {
                 tracing::info!("this node now runs the built-in OVN");
                 state.wanted = Stage::Promoted;
@@ -66,7 +70,10 @@ impl Host {
 
     /// Makes this node a standby.
     pub fn demote_ovn(&self) {
-        self.failover_state(|state| (state.wanted, state.lease_ends) = (Stage::Standby, None));
+        self.failover_state(|state| {
+            (state.wanted, state.lease_ends) = (Stage::Standby, None);
+            state.last_contact = Some(Instant::now());
+        });
     }
 
     /// Lets ovn-northd start on a promoted node.
@@ -112,13 +119,34 @@ impl Host {
         }
     }
 
-    /// The number of the announcement that is due on the LAN, if this node may send one.
-    pub(crate) fn next_announcement(&self) -> Option<u64> {
-        let may_announce = self.holds_ovn_lease() && !self.is_standby();
-        let count = |state: &mut State| {
-            state.announcements += 1;
-            state.announcements
-        };
-        may_announce.then(|| self.failover_state(count)).flatten()
+    /// Whether the node has failover, and so serves only a part of the LAN's range. Any process can call it.
+    pub(crate) fn shares_lan(&self) -> bool {
+        self.has_ovn_failover() || self.folder().join(STANDBY_FILE).exists()
     }
+
+    pub(crate) fn standing(&self) -> Standing {
+        Standing {
+            has_lease: self.holds_ovn_lease(),
+            is_in_contact: is_recent(self.failover_state(|state| state.last_contact).flatten()),
+            expects_address: is_recent(self.failover_state(|state| state.arrival).flatten()),
+        }
+    }
+
+    /// Tells the host that a migrated guest has begun to run here, so that it takes the guest's floating IPs over sooner.
+    pub fn expect_floating_ips(&self) {
+        self.failover_state(|state| state.arrival = Some(Instant::now()));
+    }
+
+    pub(crate) fn note_other_gateway(&self) {
+        self.failover_state(|state| state.other_gateway = Some(Instant::now()));
+    }
+
+    /// Whether another node has recently carried the routers' traffic on the LAN.
+    pub fn hears_other_gateway(&self) -> bool {
+        is_recent(self.failover_state(|state| state.other_gateway).flatten())
+    }
+}
+
+fn is_recent(time: Option<Instant>) -> bool {
+    time.is_some_and(|time| time.elapsed() < RECENTLY)
 }

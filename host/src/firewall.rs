@@ -70,10 +70,14 @@ impl Host {
 
     /// Notes the tunnel addresses of all hosts for the next [`Host::apply_firewall`].
     pub(crate) async fn record_chassis_addresses(&self) -> Result<()> {
-        if !self.serves_southbound() || self.is_standby() {
+        if !self.serves_southbound() {
             return Ok(());
         }
         let listed = self.namespace()?.script("ovn-sbctl", LIST_CHASSIS_ADDRESSES, &[]).await?;
+        // A standby's copy is empty until it has synchronised.
+        if listed.trim().is_empty() && self.is_standby() {
+            return Ok(());
+        }
         self.record_addresses(
             CHASSIS_ADDRESSES,
             &listed.lines().filter_map(|line| line.parse().ok()).collect(),
@@ -107,7 +111,7 @@ impl Host {
                     has_kernel_tunnels: self.datapath() == Datapath::System,
                 };
                 let mut rules = ruleset(&self.denied().await?, &links);
-                rules.extend(links.lan.as_ref().filter(|_| self.has_ovn_failover()).map(yield_rules));
+                rules.extend(links.lan.as_ref().filter(|_| self.shares_lan()).map(shared_rules));
                 if applied != Some(rules.as_str()) {
                     self.namespace()?.script("nft", CONFIGURE_KERNEL, &[&rules]).await?;
                 }
@@ -228,15 +232,23 @@ fn kernel_tunnel_rules() -> String {
     )
 }
 
-/// The namespace answers no ARP request while another node announces the range. The kernel does this, because a node
-/// that was replaced may have lost its database or its Kodiak process.
-fn yield_rules(lan: &Lan) -> String {
-    let own = lan.first;
+/// For nodes that share the LAN's range. They route to each other's floating IPs over the LAN.
+///
+/// The namespace answers no ARP request for an address that another node uses. The kernel does this, because a node that was
+/// replaced may have lost its database or its Kodiak process.
+fn shared_rules(lan: &Lan) -> String {
+    let (range, floating) =
+        (format!("{}-{}", lan.first, lan.last), format!("{}-{}", lan.first_floating(), lan.last));
+    let (own, is_node) = (lan.first, "& ff:ff:00:00:00:00 == 0a:6b:00:00:00:00");
     format!(
         r#"
-        add set arp kodiak taken {{ type iface_index; flags dynamic, timeout; timeout 20s; }}
-        insert rule arp kodiak input iif @taken drop
-        insert rule arp kodiak input iifname "lan" arp saddr ip {own} arp daddr ip {own} update @taken {{ iif }}
+        add set arp kodiak taken {{ type ipv4_addr; flags dynamic, timeout; timeout 60s; }}
+        insert rule arp kodiak input iifname "lan" arp operation request arp daddr ip @taken drop
+        insert rule arp kodiak input iifname "lan" arp saddr ether {is_node} arp saddr ip {range} update @taken {{ arp saddr ip }}
+        add rule inet kodiak early iifname "lan" ether saddr {is_node} ip saddr {floating} ip daddr {range} accept
+        insert rule inet kodiak input ip daddr {floating} drop
+        insert rule inet kodiak lan iifname "br-ex" ip saddr {{ {EXTERNAL_CIDR}, {floating} }} ip daddr {floating} accept
+        insert rule inet kodiak masquerading oifname "lan" ip saddr {EXTERNAL_CIDR} snat ip to {own}
         "#
     )
 }

@@ -167,8 +167,14 @@ impl Host {
 
     /// Opens a TCP connection from the host's network, for example to a floating IP.
     pub async fn connect(&self, address: SocketAddr) -> Result<TcpStream> {
-        if self.is_recorded_as_standby()? {
-            return self.connect_over_lan(address).await;
+        if self.is_served_elsewhere(address)? {
+            return TcpStream::connect(address).await.context(format!("connect to {address}"));
+        }
+        if self.is_recorded_as_standby()? && !self.is_in_lan_range(address)? {
+            return Err(Error::Settings(format!(
+                "{} is reachable only on the node that runs OVN, and this is a standby; see `kodiak lan enable`",
+                address.ip()
+            )));
         }
         let socket = socket::create(&self.namespace()?, Network::Host, process::command("true")).await?;
         socket.connect(address).await.context(format!("connect to {address}"))
@@ -181,6 +187,7 @@ impl Host {
             () = self.keep_running(stop) => {}
             never = self.watch_ovn_version() => match never {},
             never = self.follow_trunk() => match never {},
+            never = self.share_lan(), if self.has_ovn_failover() => match never {},
             () = openflow::serve(self), if self.0.settings.backend == Backend::Openflow && !self.is_idle() => {}
         }
     }
@@ -294,7 +301,6 @@ impl Host {
         let rules = self.apply_firewall(applied.as_deref()).await?;
         *self.0.configured.lock() = Some(rules);
         self.configure_lan().await?;
-        self.announce_lan().await?;
         // The system's switch restarts without notice.
         if self.is_system() {
             self.match_fragments().await?;

@@ -29,6 +29,8 @@ const CREATE_PROVIDER_BRIDGE: &str = r#"
     ip address replace "$1" dev br-ex
     ip link set br-ex up
     ip route replace "$3" dev br-ex mtu "$4""#;
+/// The address in [`CREATE_PROVIDER_BRIDGE`]. It is the same on every node.
+pub(crate) const PROVIDER_MAC: [u8; 6] = [0xfa, 0x16, 0x3f, 0x00, 0x71, 0x01];
 /// By default the switch hides the ports of a first fragment from flows. It forgets this setting when it restarts.
 const MATCH_FRAGMENTS: &str = "exec ovs-ofctl --timeout=60 set-frags br-int nx-match";
 /// The default and largest MTU of a project network.
@@ -102,16 +104,15 @@ impl Host {
                     system.bridge_mappings.iter().map(|(network, bridge)| format!("{network}:{bridge}"));
                 (pairs.collect::<Vec<_>>().join(","), system.gateway)
             }
-            None if self.has_provider_bridge() && !self.is_standby() => {
-                (format!("{PHYSICAL_NETWORK}:br-ex"), true)
-            }
+            None if self.has_provider_bridge() => (format!("{PHYSICAL_NETWORK}:br-ex"), true),
             None => (String::new(), false),
         };
         let lan = self.offers_lan().then(|| format!("{LAN_PHYSICAL_NETWORK}:{}", trunk::BRIDGE));
         let mappings: Vec<String> =
             Some(mappings).filter(|it| !it.is_empty()).into_iter().chain(lan).collect();
         let gateway = is_gateway.then(|| "enable-chassis-as-gw".to_owned());
-        let options: Vec<String> = gateway.into_iter().chain(self.recorded_leases()).collect();
+        let options: Vec<String> =
+            gateway.into_iter().chain(self.offered_floating_ips()).chain(self.recorded_leases()).collect();
         let datapath = self.datapath().name();
         let mut keys = vec![
             ("ovn-remote", remote),

@@ -28,6 +28,8 @@ use crate::store::{changes, ports, units};
 const BATCH: i64 = 500;
 /// How often to look for changes that other processes made.
 const POLL: Duration = Duration::from_secs(1);
+/// The same during a live migration. A floating IP pauses from the guest's arrival until its port's new host is applied.
+const MIGRATION_POLL: Duration = Duration::from_millis(100);
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 const LAST_RETRY: Duration = Duration::from_secs(2);
 /// Each attempt is an SSH login, which switches log and may rate-limit.
@@ -110,8 +112,9 @@ async fn serve(service: &Networks, driver: &mut dyn Mechanism) -> Result<Infalli
     let mut states: HashMap<PortId, bool> = active.into_iter().map(|port| (port, false)).collect();
     let period = Duration::from_secs(service.settings.reconcile_every.get().into());
     let mut next_comparison = Instant::now() + period;
+    let mut migrating = HashSet::new();
     loop {
-        let has_more = apply_changes(service, driver).await?;
+        let has_more = apply_changes(service, driver, &mut migrating).await?;
         states.extend(driver.take_link_states());
         record_link_states(service, std::mem::take(&mut states)).await?;
         driver.maintain(&service.db).await?;
@@ -121,10 +124,12 @@ async fn serve(service: &Networks, driver: &mut dyn Mechanism) -> Result<Infalli
                 tracing::info!(differences, "the periodic comparison updated the network back end");
             }
             next_comparison = Instant::now() + period;
+            migrating.clear();
         }
+        let poll = if migrating.is_empty() { POLL } else { MIGRATION_POLL };
         tokio::select! {
             () = service.changed.notified() => {}
-            () = sleep(if has_more { Duration::ZERO } else { POLL }) => {}
+            () = sleep(if has_more { Duration::ZERO } else { poll }) => {}
             result = driver.wait_for_link_states() => result?,
         }
     }
@@ -136,7 +141,13 @@ async fn reconcile(service: &Networks, driver: &mut dyn Mechanism) -> Result<usi
 }
 
 /// Applies one batch. Returns whether more changes are likely to be ready.
-async fn apply_changes(service: &Networks, driver: &mut dyn Mechanism) -> Result<bool> {
+///
+/// `migrating` has the ports that were last seen with a second host.
+async fn apply_changes(
+    service: &Networks,
+    driver: &mut dyn Mechanism,
+    migrating: &mut HashSet<Key>,
+) -> Result<bool> {
     let mut db = service.db.read().await?;
     let mut pending = changes::pending(&mut db, BATCH).await?;
     if pending.is_empty() {
@@ -145,6 +156,10 @@ async fn apply_changes(service: &Networks, driver: &mut dyn Mechanism) -> Result
     let mut keys: Vec<Key> = pending.iter().map(|change| change.key.clone()).collect();
     let units = units::load(&mut db, Some(&keys)).await?;
     drop(db);
+    migrating.retain(|key| !keys.contains(key));
+    let is_migrating = |unit: &&Unit| matches!(unit, Unit::Port(port, ..) if port.migrating_to.is_some());
+    migrating.extend(units.iter().filter(is_migrating).map(Unit::key));
+
     let existing: HashSet<Key> = units.iter().map(Unit::key).collect();
     keys.retain(|key| !existing.contains(key));
     let deferred = driver.apply(&units, &keys).await?;

@@ -1,17 +1,19 @@
 """A real, highly available guest in a cloud that `kodiak setup` has created."""
 
 import contextlib
+import itertools
 import json
 import os
 import re
 import socket
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from failover.machine import DATA, Lan, Machine
+from failover.machine import DATA, NETWORK, Lan, Machine
 from framework import kodiak, run, wait_until
 from site_machines import ADDRESS, RANGE, Client, lines, new_machine, setup, wait_until_protected
 
@@ -94,8 +96,8 @@ class GuestCloud:
         actions = self.compute("GET", f"/servers/{self.servers()[name]['id']}/os-instance-actions")["instanceActions"]
         return [(it["action"], it["message"]) for it in actions]
 
-    def live_migrate(self, name: str) -> None:
-        action = {"os-migrateLive": {"host": None, "block_migration": "auto"}}
+    def live_migrate(self, name: str, to: Machine | None = None) -> None:
+        action = {"os-migrateLive": {"host": to and to.name, "block_migration": "auto"}}
         self.compute("POST", f"/servers/{self.servers()[name]['id']}/action", json=action)
         self.settled(name)
         assert self.history(name)[0] == ("live-migration", None)
@@ -114,9 +116,109 @@ class GuestCloud:
         except OSError:
             return False
 
-    def ssh(self, command: str) -> str:
+    def ssh_command(self, command: str) -> list[str]:
         options = ["-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", "-oBatchMode=yes", "-F/dev/null"]
-        return run("ssh", *options, "-i", self.key, f"root@{self.address}", command).stdout
+        return ["ssh", *options, "-i", str(self.key), f"root@{self.address}", command]
+
+    def ssh(self, command: str) -> str:
+        return run(*self.ssh_command(command)).stdout
+
+    def reaches(self, address: str, port: int) -> bool:
+        """Whether the guest can open a TCP connection."""
+        return "yes" in self.ssh(f"if nc -w 3 {address} {port} -e true; then echo yes; fi")
+
+
+class Session:
+    """An ssh session that keeps sending data in both directions. Leaving it fails if it has broken."""
+
+    LINE = b"x" * 4000 + b"\n"
+
+    def __init__(self, cloud: GuestCloud) -> None:
+        self._ssh = subprocess.Popen(cloud.ssh_command("cat"), stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self._echoes = 0
+        self._thread = threading.Thread(target=self._exchange)
+
+    def _exchange(self) -> None:
+        assert self._ssh.stdin and self._ssh.stdout
+        with contextlib.suppress(BrokenPipeError):
+            while os.write(self._ssh.stdin.fileno(), self.LINE) and self._ssh.stdout.readline() == self.LINE:
+                self._echoes += 1
+                time.sleep(0.1)
+
+    def _wait_for_echo(self) -> None:
+        before = self._echoes
+        wait_until("an echo", lambda: self._echoes > before + 1 or self._ssh.poll() is not None)
+        assert self._ssh.poll() is None, "the ssh session has broken"
+
+    def __enter__(self) -> "Session":
+        self._thread.start()
+        self._wait_for_echo()
+        return self
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        with self._ssh:
+            try:
+                if not failure:
+                    self._wait_for_echo()
+            finally:
+                self._ssh.kill()
+                self._thread.join()
+
+
+class Worker:
+    """A second guest, without a floating IP. It keeps connecting to this computer, through SNAT."""
+
+    SCRIPT = """#!/bin/sh
+    (until nc -w 3 {web} 22 -e true; do sleep 1; done; touch /tmp/reached) >/dev/null 2>&1 &
+    (while usleep 250000; do ls /tmp/reached | nc -w 1 {office} {port} & done) >/dev/null 2>&1 &
+    """
+
+    def __init__(self, cloud: GuestCloud, folder: Path) -> None:
+        self._cloud = cloud
+        self._listener = socket.create_server((f"{NETWORK}.1", 0))
+        #: The time, the source address and the content of each connection.
+        self._calls: list[tuple[float, str, bytes]] = []
+        self._thread = threading.Thread(target=self._accept)
+        office, port = self._listener.getsockname()
+        (folder / "script").write_text(self.SCRIPT.format(web=cloud.address, office=office, port=port))
+        cloud.kodiak("launch", "--no-ssh", "--flavor", "test", "--user-data", folder / "script", "guest", "worker")
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                connection, (source, _) = self._listener.accept()
+                began = time.monotonic()
+                with connection, contextlib.suppress(OSError):
+                    connection.settimeout(0.2)
+                    self._calls.append((began, source, connection.recv(100)))
+
+    def move_to(self, machine: Machine) -> None:
+        """Also forgets the pauses so far."""
+        if self._cloud.machines_running(self._cloud.servers()["worker"]) != [machine]:
+            self._cloud.live_migrate("worker", machine)
+        self.next_source()
+        self._calls = self._calls[-1:]
+
+    def next_source(self) -> str:
+        """Waits for a new connection, and returns the address that it came from."""
+        now = time.monotonic()
+        wait_until("a connection of the worker", lambda: self._calls and self._calls[-1][0] > now, BOOT_TIMEOUT)
+        return self._calls[-1][1]
+
+    def has_reached_web(self) -> bool:
+        return any(content for _, _, content in self._calls)
+
+    def longest_pause(self) -> float:
+        return max(later[0] - earlier[0] for earlier, later in itertools.pairwise(self._calls))
+
+    def __enter__(self) -> "Worker":
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._listener:
+            self._listener.shutdown(socket.SHUT_RDWR)
+            self._thread.join()
 
 
 class Writer:
@@ -167,7 +269,7 @@ class Writer:
         return [int(line) for line in self._cloud.ssh("echo 3 >/proc/sys/vm/drop_caches; cat /records").split()]
 
     def __enter__(self) -> "Writer":
-        self._cloud.ssh(f"setsid sh -c '{self.LOOP}' </dev/null >/dev/null 2>&1 &")
+        self._cloud.ssh(f"rm -f /tmp/stop /tmp/last; setsid sh -c '{self.LOOP}' </dev/null >/dev/null 2>&1 &")
         wait_until("the first record", self._has_new_record)
         for thread in self._threads:
             thread.start()

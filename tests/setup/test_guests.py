@@ -6,7 +6,7 @@ from pathlib import Path
 import requests
 from failover.machine import Lan, cut_power
 from framework import wait_until
-from guests import BOOT_TIMEOUT, GuestCloud, Writer
+from guests import BOOT_TIMEOUT, GuestCloud, Session, Writer
 from reboots import Traffic, reboot_in_turn
 from site_machines import boot_cloud_member, wait_until_protected
 
@@ -73,7 +73,7 @@ def test_a_guest_keeps_writing_while_all_machines_reboot_in_turn(lan: Lan, tmp_p
     cloud = GuestCloud(lan, tmp_path)
     boot = wait_until("a login", lambda: cloud.ssh("cat /proc/sys/kernel/random/boot_id"), retry_on=AssertionError)
 
-    with Traffic(cloud.client) as traffic, Writer(cloud) as writer:
+    with Traffic(cloud.client) as traffic, Session(cloud), Writer(cloud) as writer:
         reboot_in_turn(cloud.machines)
 
     assert traffic.failures == []

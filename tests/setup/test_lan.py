@@ -157,6 +157,11 @@ def test_a_vlan_is_tagged_and_kodiak_serves_its_range_to_guests_alone(cloud: Gue
     wait_until("the interface is gone", lambda: len(cloud.compute("GET", path)["interfaceAttachments"]) == 1)
 
 
+def test_the_guest_returns_after_a_firewall_has_flushed_all_rules(cloud: GuestCloud) -> None:
+    host(cloud).run("nft", "flush", "ruleset", user="root")
+    wait_until("the guest answers again", cloud.answers)
+
+
 def test_a_connection_outlasts_a_migration_and_the_address_a_failover(cloud: GuestCloud) -> None:
     before = host(cloud)
     cloud.ssh("setsid nc -l -p 7 -e cat </dev/null >/dev/null 2>&1 &")
@@ -184,3 +189,4 @@ def test_a_machine_reports_a_lost_helper_and_stays_reachable_when_detached(cloud
     assert "kodiakt" not in machine.run("nft", "list", "tables", user="root").stdout
     assert "PROMISC" not in machine.run("ip", "link", "show", "eth0").stdout
     assert pings(cloud, machine.address)
+    assert "is not attached" in machine.run("kodiak", "lan", "detach", "--data", DATA, user="root").stdout

@@ -2,17 +2,22 @@
 //!
 //! A helper with `CAP_NET_ADMIN` puts the device `lan` into the namespace. The namespace answers ARP requests for a
 //! range of addresses on it, and routes that range to the provider bridge. Guests never share a link with the LAN, so
-//! they cannot forge its addresses, and the namespace's firewall applies to them.
+//! they cannot forge its addresses, and the namespace's firewall applies to them. With OVN failover, the nodes share the
+//! range: see `shared`.
 
 mod arp;
-mod failover;
+mod claims;
 pub(crate) mod link;
+mod routes;
+mod shared;
 
 use std::net::Ipv4Addr;
 
 use ipnet::{Ipv4Net, Ipv4Subnets};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::claims::Standing;
+pub use self::shared::{FLOATING_RANGE_OPTION, GATEWAY_MARKER};
 use crate::error::{Context, Error, Result};
 use crate::firewall::UPLINK_CIDR;
 use crate::settings::is_plain_name;
@@ -21,6 +26,8 @@ use crate::{EXTERNAL_CIDR, Host};
 
 pub(crate) const DEVICE: &str = "lan";
 const FILE: &str = "lan.json";
+/// What the last configuration led to. While that lasts, no program needs to run.
+const APPLIED_FILE: &str = "live/lan-applied";
 
 /// Runs the `ip` commands `$1`, and then `$2` if the helper has attached the device. The LAN's routes have protocol 77.
 const CONFIGURE: &str = r#"
@@ -90,11 +97,19 @@ impl Lan {
         let inwards = prefixes.map(|to| format!("route replace {to} dev br-ex proto 77 mtu {OVERLAY_MTU}\n"));
         let (address, length) = (self.first, self.subnet.prefix_len());
         let mut outwards = format!("address replace {address}/{length} dev lan\nlink set dev lan up\n");
-        // Two halves are more specific than the uplink's default route, which stays for when the device is gone.
-        for (gateway, half) in self.gateway.iter().flat_map(|gateway| [(gateway, 0), (gateway, 128)]) {
-            outwards += &format!("route replace {half}.0.0.0/1 via {gateway} dev lan proto 77\n");
-        }
+        outwards.extend(self.default_routes().map(|command| command + "\n"));
         [inwards.collect(), outwards]
+    }
+
+    /// Two halves are more specific than the uplink's default route, which stays for when the device is gone.
+    fn default_routes(&self) -> impl Iterator<Item = String> {
+        let halves = self.gateway.into_iter().flat_map(|gateway| [(gateway, 0), (gateway, 128)]);
+        halves.map(|(gateway, half)| format!("route replace {half}.0.0.0/1 via {gateway} dev lan proto 77"))
+    }
+
+    fn mac(&self) -> [u8; 6] {
+        let ([a, b], [c, d, e, f]) = (arp::NODE_MAC_PREFIX, self.id);
+        [a, b, c, d, e, f]
     }
 }
 
@@ -168,12 +183,22 @@ impl Host {
 
     /// Needs the lock, and the firewall's rules for the LAN.
     pub(crate) async fn configure_lan(&self) -> Result<()> {
-        let Some(lan) = self.lan()?.filter(|_| self.has_provider_bridge()) else { return Ok(()) };
-        let [inwards, mut outwards] = lan.commands();
-        if self.is_recorded_as_standby()? {
-            outwards = "link set dev lan down\n".into();
+        let has_whole_range = self.has_provider_bridge() && !self.shares_lan();
+        let Some(lan) = self.lan()?.filter(|_| has_whole_range) else { return Ok(()) };
+        let [inwards, outwards] = lan.commands();
+        let namespace = self.namespace()?;
+        // The routes show whether the device is up, and whether the switch has recreated its bridge.
+        let state = || {
+            let routes = routes::table(&namespace).ok()?;
+            Some(format!("{inwards}{outwards}{:?}\n{routes}", self.is_on_lan()))
+        };
+        if self.folder().read(APPLIED_FILE)?.is_some_and(|applied| Some(applied) == state()) {
+            return Ok(());
         }
-        self.namespace()?.script("configuring the LAN", CONFIGURE, &[&inwards, &outwards]).await.map(drop)
+        let was_attached = self.is_on_lan();
+        namespace.script("configuring the LAN", CONFIGURE, &[&inwards, &outwards]).await?;
+        let applied = state().filter(|_| self.is_on_lan() == was_attached);
+        self.folder().write(APPLIED_FILE, &applied.unwrap_or_default())
     }
 }
 

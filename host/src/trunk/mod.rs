@@ -7,6 +7,7 @@
 
 mod leases;
 mod link;
+mod rule_changes;
 mod underlay;
 
 use std::convert::Infallible;
@@ -17,6 +18,7 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 pub use self::leases::LEASE_OPTION;
+pub use self::rule_changes::RuleChanges;
 use crate::error::{Context, Error, Result};
 use crate::lan::link as machine;
 use crate::settings::is_plain_name;
@@ -61,6 +63,8 @@ pub struct LanFacts {
     pub subnet: Option<Ipv4Net>,
     /// The machine's default gateway, if it is in that subnet.
     pub gateway: Option<Ipv4Addr>,
+    /// Whether the operator has named the gateway, so that another one is an error.
+    pub is_gateway_named: bool,
     /// The prefixes that the LAN's routers advertise.
     pub ipv6_prefixes: Vec<Ipv6Net>,
     /// The interface's MTU.

@@ -27,15 +27,8 @@ pub async fn ensure(db: &mut Write, settings: &Arc<Settings>, facts: &LanFacts) 
     let existing = store::networks_on(db, LAN_PHYSICAL_NETWORK).await?;
     if let Some(network) = existing.into_iter().find(|it| it.network_type == NetworkType::Flat) {
         let subnets = store::subnets_of(db, &[&network.id]).await?;
-        return match ipv4 {
-            Some(own) if !subnets.is_empty() && subnets.iter().all(|subnet| subnet.cidr != own) => {
-                let name = &network.meta.name;
-                Err(Error::Conflict(format!(
-                    "This interface is on {own}, which is no subnet of the network {name}."
-                )))
-            }
-            _ => Ok(network.meta.name),
-        };
+        check_same_lan(&network, &subnets, ipv4, facts)?;
+        return Ok(network.meta.name);
     }
 
     let ipv4 =
@@ -71,6 +64,28 @@ pub async fn ensure(db: &mut Write, settings: &Arc<Settings>, facts: &LanFacts) 
         Subnet::create(db, actor, Meta::new(project, "lan-ipv6"), request).await?;
     }
     Ok(NAME.into())
+}
+
+/// Refuses facts that contradict the existing network.
+fn check_same_lan(network: &Network, subnets: &[Subnet], own: Option<Cidr>, facts: &LanFacts) -> Result<()> {
+    let name = &network.meta.name;
+    let is_own = |subnet: &&Subnet| own.map_or(subnet.ip_version == 4, |own| subnet.cidr == own);
+    let subnet = subnets.iter().find(is_own);
+    if let Some(own) = own.filter(|_| subnet.is_none() && !subnets.is_empty()) {
+        return Err(Error::Conflict(format!(
+            "This interface is on {own}, which is no subnet of the network {name}."
+        )));
+    }
+
+    let Some(named) = facts.gateway.filter(|_| facts.is_gateway_named) else { return Ok(()) };
+    if subnet.and_then(|subnet| subnet.gateway_ip) == Some(Ip(named.into())) {
+        return Ok(());
+    }
+    let subnet = subnet.map_or("SUBNET".into(), |subnet| subnet.id.to_string());
+    Err(Error::Conflict(format!(
+        "The network {name} exists, and {named} is not its gateway. Omit --gateway, or first run: openstack subnet set \
+         {subnet} --gateway {named}"
+    )))
 }
 
 /// A router would take the gateway's address from the LAN's own, and advertise itself there.

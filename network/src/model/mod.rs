@@ -217,13 +217,13 @@ pub struct PortContext {
 
 /// A resource with everything that a mechanism driver needs to apply it.
 #[derive(Clone, Debug)]
-#[expect(clippy::large_enum_variant, reason = "most units are ports, so a box would save nothing")]
 pub enum Unit {
     Network(std::sync::Arc<Segment>, dns::Records),
     SecurityGroup(SecurityGroup, Vec<SecurityRule>),
     Router(Router, Vec<Link>),
     Port(Port, std::sync::Arc<Segment>, PortContext),
-    FloatingIp(FloatingIp),
+    /// With the host to which its port is bound. That is empty if there is none.
+    FloatingIp(FloatingIp, String),
 }
 
 impl Unit {
@@ -233,7 +233,7 @@ impl Unit {
             Unit::SecurityGroup(group, _) => Key::new(Kind::SecurityGroup, &group.id),
             Unit::Router(router, _) => Key::new(Kind::Router, &router.id),
             Unit::Port(port, ..) => Key::new(Kind::Port, &port.id),
-            Unit::FloatingIp(floating) => Key::new(Kind::FloatingIp, &floating.id),
+            Unit::FloatingIp(floating, _) => Key::new(Kind::FloatingIp, &floating.id),
         }
     }
 }

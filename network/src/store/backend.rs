@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kodiak_service::clock::Timestamp;
-use kodiak_service::db::{AssertSqlSafe, Connection, Record, Select, execute, row};
+use kodiak_service::db::{AssertSqlSafe, Connection, Record, Select, execute, row, rows};
 use kodiak_service::{Result, values};
 
 use crate::model::Agent;
@@ -60,4 +60,18 @@ pub async fn holder(db: &mut Connection, name: &str) -> Result<Option<String>> {
 pub async fn release(db: &mut Connection, name: &str, holder: &str) -> Result<()> {
     execute(db, "DELETE FROM network_leases WHERE name = $1 AND holder = $2", values![name, holder]).await?;
     Ok(())
+}
+
+const MEMBER_LEASE: &str = "gateway member ";
+
+/// Records that a chassis belongs to a control node. A joined host cannot write this.
+pub async fn join_gateway_members(db: &mut Connection, chassis: &str, duration: Duration) -> Result<()> {
+    lease(db, &format!("{MEMBER_LEASE}{chassis}"), chassis, duration).await.map(drop)
+}
+
+/// The chassis of the control nodes that can be gateways of the built-in provider network.
+pub async fn gateway_members(db: &mut Connection) -> Result<Vec<String>> {
+    let sql = "SELECT holder FROM network_leases WHERE name LIKE $1 AND expires_at > $2";
+    let found = rows(db, sql, values![format!("{MEMBER_LEASE}%"), Timestamp::now()]).await?;
+    Ok(found.iter().map(|row| row.get("holder")).collect::<Result<_, _>>()?)
 }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use kodiak_service::Result;
 use kodiak_service::db::{Connection, Record, Select};
 
-use super::{having, links, names, ports, rules_of, subnets_of, with_subnets};
+use super::{having, links, names, ports, ports_by_id, rules_of, subnets_of, with_subnets};
 use crate::model::{
     FloatingIp, Ip, Key, Kind, Network, NetworkId, Port, PortContext, PortId, ROUTER_GATEWAY, Router,
     SecurityGroup, Segment, Unit,
 };
 
-/// The units with these keys that exist and the gateways of their routers, or all units. They are ordered by kind.
+/// The units with these keys that exist, the gateways of their routers and the floating IPs of their ports, or all units.
+/// They are ordered by kind.
 pub async fn load(db: &mut Connection, keys: Option<&[Key]>) -> Result<Vec<Unit>> {
     let mut units = Vec::new();
     let mut segments = HashMap::new();
@@ -51,8 +52,39 @@ pub async fn load(db: &mut Connection, keys: Option<&[Key]>) -> Result<Vec<Unit>
         let context = context(db, &port, &mut pairs).await?;
         units.push(Unit::Port(port, segment, context));
     }
-    units.extend(of_kind::<FloatingIp>(db, keys, Kind::FloatingIp).await?.into_iter().map(Unit::FloatingIp));
+    let floating_ips = floating_ips(db, keys, &units).await?;
+    units.extend(floating_ips);
     Ok(units)
+}
+
+/// The floating IPs with these keys, and those of the ports among `loaded`.
+async fn floating_ips(db: &mut Connection, keys: Option<&[Key]>, loaded: &[Unit]) -> Result<Vec<Unit>> {
+    let mut hosts: HashMap<PortId, String> = HashMap::new();
+    for unit in loaded {
+        if let Unit::Port(port, ..) = unit {
+            hosts.insert(port.id.clone(), port.host_id.clone());
+        }
+    }
+
+    let mut found = of_kind::<FloatingIp>(db, keys, Kind::FloatingIp).await?;
+    if keys.is_some() {
+        let ports = found.iter().filter_map(|floating| floating.port_id.as_ref());
+        let unknown: Vec<&str> =
+            ports.filter(|port| !hosts.contains_key(*port)).map(|port| &**port).collect();
+        let unknown = ports_by_id(db, &unknown).await?;
+
+        let changed: Vec<&str> = hosts.keys().map(|port| &**port).collect();
+        let mut of_ports: Vec<FloatingIp> = having(db, "port_id", &changed).await?;
+        of_ports.retain(|floating| found.iter().all(|other| other.id != floating.id));
+        found.extend(of_ports);
+        hosts.extend(unknown.into_iter().map(|port| (port.id, port.host_id)));
+    }
+
+    let unit = |floating: FloatingIp| {
+        let host = floating.port_id.as_ref().and_then(|port| hosts.get(port)).cloned().unwrap_or_default();
+        Unit::FloatingIp(floating, host)
+    };
+    Ok(found.into_iter().map(unit).collect())
 }
 
 /// For each network that was read, the ports that have an address as an allowed address pair.

@@ -21,6 +21,10 @@ const FAILOVER_RENEWAL: Duration = Duration::from_secs(3);
 const GRACE_ROUNDS: u32 = 4;
 /// The same while the active node still runs. It keeps routing without the database, and a failover breaks connections.
 const GRACE_ROUNDS_WHILE_ALIVE: u32 = 40;
+/// A standby waits this many further rounds if another one has become the gateway, so that the routers move only once.
+const GRACE_ROUNDS_FOR_GATEWAY: u32 = 2;
+const MEMBERSHIP_DURATION: Duration = Duration::from_secs(3600);
+const MEMBERSHIP_RENEWAL: Duration = Duration::from_secs(60);
 
 /// Tells whether a node is known to run, without asking the database.
 type IsAlive = Box<dyn Fn(&str) -> bool + Send + Sync>;
@@ -51,6 +55,7 @@ impl Networks {
             return Ok(Box::pin(async {}));
         }
         if self.host.has_ovn_failover() {
+            self.renew_membership().await?;
             // A restarted node resumes its part before its daemons are adopted.
             if backend::holder(&mut *self.db.read().await?, LEASE).await?.is_none_or(|holder| holder == node)
             {
@@ -88,7 +93,16 @@ impl Networks {
     async fn take_part_in_failover(self, node: String, is_alive: IsAlive, stop: watch::Receiver<bool>) {
         let expired_rounds = Mutex::new(0);
         let elect = || async { self.elect(&node, &is_alive, &mut *expired_rounds.lock().await).await };
-        heartbeat::every("elect the built-in OVN", FAILOVER_RENEWAL, stop, elect).await;
+        tokio::join!(
+            heartbeat::every("elect the built-in OVN", FAILOVER_RENEWAL, stop.clone(), elect),
+            heartbeat::every("register as a gateway", MEMBERSHIP_RENEWAL, stop, || self.renew_membership()),
+        );
+    }
+
+    async fn renew_membership(&self) -> Result<()> {
+        let mut db = self.db.write().await?;
+        backend::join_gateway_members(&mut db, self.host.chassis(), MEMBERSHIP_DURATION).await?;
+        Ok(db.commit().await?)
     }
 
     async fn elect(&self, node: &str, is_alive: &IsAlive, expired_rounds: &mut u32) -> Result<()> {
@@ -100,8 +114,13 @@ impl Networks {
                 return Ok(());
             }
             drop(db);
-            let grace = if is_alive(&holder) { GRACE_ROUNDS_WHILE_ALIVE } else { GRACE_ROUNDS };
-            if rounds < grace && !self.lost_nodes.contains(&holder) {
+            let grace = match (self.lost_nodes.contains(&holder), is_alive(&holder)) {
+                (true, _) => 0,
+                (false, true) => GRACE_ROUNDS_WHILE_ALIVE,
+                (false, false) => GRACE_ROUNDS,
+            };
+            let deference = if self.host.hears_other_gateway() { GRACE_ROUNDS_FOR_GATEWAY } else { 0 };
+            if rounds < grace + deference {
                 // A round counts only if the active node could have renewed: a database may serve only reads.
                 let mut db = self.db.write().await?;
                 backend::lease(&mut db, &format!("{LEASE} standby {node}"), node, Duration::ZERO).await?;

@@ -29,6 +29,15 @@ async fn the_network_is_created_once_and_refuses_another_lan() {
 
         let error = cloud.service.ensure_lan_network(&facts("192.168.2.0/24")).await.unwrap_err();
         assert!(error.to_string().contains("192.168.2.0/24"), "{error}");
+
+        let mut facts = facts("192.168.1.0/24");
+        facts.is_gateway_named = true;
+        cloud.service.ensure_lan_network(&facts).await.unwrap();
+        facts.gateway = Some([192, 168, 1, 254].into());
+        let error = cloud.service.ensure_lan_network(&facts).await.unwrap_err();
+        assert!(error.to_string().contains("--gateway 192.168.1.254"), "{error}");
+        facts.is_gateway_named = false;
+        cloud.service.ensure_lan_network(&facts).await.unwrap();
     })
     .await;
 }

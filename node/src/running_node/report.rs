@@ -83,6 +83,11 @@ impl RunningNode {
 
     fn lan_problem(&self) -> Option<String> {
         let host = self.host.lock().clone()?;
+        if let Some(interface) = host.missing_lan_interface() {
+            return Some(format!(
+                "it cannot serve floating IPs or SNAT on {interface}. Run `kodiak lan show` there"
+            ));
+        }
         let trunk = match host.trunk() {
             Ok(trunk) => trunk?,
             Err(error) => return Some(format!("{error}. Run `kodiak lan attach` there again")),

@@ -181,6 +181,7 @@ impl Inner {
         if state == DomainState::Paused && matches!(self.records.get(id).power, LastPower::Running(_)) {
             libvirt.act(id, Action::Resume).await?;
             self.late_clocks.add(id);
+            self.host.expect_floating_ips();
         }
         Ok(())
     }

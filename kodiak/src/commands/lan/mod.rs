@@ -242,6 +242,7 @@ impl Machine {
         ensure!(self.settings.is_some() || !is_described, "give --subnet and --gateway on the control node");
         let (trunk, mut facts) = self.host.plan_trunk(interface).await?;
         facts.subnet = subnet.map(|subnet| subnet.trunc()).or(facts.subnet);
+        facts.is_gateway_named = gateway.is_some();
         facts.gateway =
             gateway.or(facts.gateway.filter(|it| facts.subnet.is_some_and(|subnet| subnet.contains(it))));
 
@@ -269,7 +270,12 @@ impl Machine {
     }
 
     async fn detach(&self) -> Result<()> {
-        let before = self.host.trunk().ok().flatten();
+        let before = self.host.trunk();
+        if matches!(before, Ok(None)) {
+            say!("This machine is not attached to the LAN, so nothing has changed.");
+            return Ok(());
+        }
+        let before = before.ok().flatten();
         if !self.change(self.audited(None, async { Ok(self.host.set_trunk(None).await?) })).await? {
             return Ok(());
         }

@@ -32,7 +32,7 @@ impl Cloud {
                     cloud.rules.insert(group.id.to_string(), rules.iter().filter_map(rule).collect());
                 }
                 Unit::Port(port, segment, _) => cloud.add_port(Arc::new(port), segment),
-                Unit::Network(..) | Unit::Router(..) | Unit::FloatingIp(_) => {}
+                Unit::Network(..) | Unit::Router(..) | Unit::FloatingIp(..) => {}
             }
         }
         cloud

@@ -1,10 +1,11 @@
 //! The chassis in the southbound database: they are the agents of the API, and the candidates for routers' gateways.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
 
-use kodiak_host::{CHASSIS, Host, LEASE_OPTION, PHYSICAL_NETWORK};
+use kodiak_host::{CHASSIS, FLOATING_RANGE_OPTION, Host, LEASE_OPTION, PHYSICAL_NETWORK};
 use kodiak_service::clock::Timestamp;
 use kodiak_service::db::{Database, Record, Stored};
 use kodiak_service::{Result, heartbeat};
@@ -16,8 +17,6 @@ use crate::manager::leases::Lease;
 use crate::model::{Agent, AgentDetails, AgentId, Ip};
 use crate::store;
 
-/// OVN monitors each pair of a router's gateways, so Neutron has the same limit.
-const MAX_GATEWAYS: usize = 5;
 const MAX_HOST_NAME: usize = 255;
 
 #[derive(Clone, Debug, Default)]
@@ -26,6 +25,10 @@ pub struct Chassis {
     /// The name by which ports are bound to it.
     pub host: String,
     pub is_gateway: bool,
+    /// Whether the database, and not only the chassis itself, says that it belongs to a control node with failover.
+    pub is_member: bool,
+    /// The floating IPs that it offers to serve.
+    pub floating_range: Option<RangeInclusive<Ipv4Addr>>,
     pub tunnel_address: Option<String>,
     pub bridge_mappings: BTreeMap<String, String>,
     /// The last `nb_cfg` of the northbound database that it has applied.
@@ -33,8 +36,25 @@ pub struct Chassis {
     pub leases: Vec<Lease>,
 }
 
-/// Reads all chassis, over a connection of its own.
-pub async fn read(host: &Host) -> io::Result<Vec<Chassis>> {
+/// Reads all chassis, and finds the control nodes among them.
+pub async fn read(host: &Host, db: &Database) -> io::Result<Vec<Chassis>> {
+    let mut all = read_southbound(host).await?;
+    if host.has_ovn_failover() {
+        let members = async { store::backend::gateway_members(&mut *db.read().await?).await };
+        let members = members.await.map_err(io::Error::other)?;
+        for chassis in all.iter_mut().filter(|chassis| members.contains(&chassis.name)) {
+            chassis.is_member = true;
+            // A standby's provider network is not connected to the active node's, so guests cannot be plugged into it.
+            if chassis.name != host.chassis() {
+                chassis.bridge_mappings.remove(PHYSICAL_NETWORK);
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// Uses a connection of its own.
+async fn read_southbound(host: &Host) -> io::Result<Vec<Chassis>> {
     let select = |table: &str, columns: &[&str]| json!({"op": "select", "table": table, "where": [], "columns": columns});
     let operations = vec![
         select("Chassis", &["name", "hostname", "other_config"]),
@@ -58,8 +78,14 @@ pub async fn read(host: &Host) -> io::Result<Vec<Chassis>> {
             let address = Ip(address.parse::<Ipv4Addr>().ok()?.into());
             Some(Lease { host: host.to_owned(), port: port.into(), address })
         };
+        let range = |option: &str| {
+            let (first, last) = option.strip_prefix(FLOATING_RANGE_OPTION)?.split_once('-')?;
+            Some(first.parse().ok()?..=last.parse().ok()?)
+        };
         Chassis {
             name: name.to_owned(),
+            is_member: false,
+            floating_range: option("ovn-cms-options").find_map(range),
             host: host.to_owned(),
             leases: option("ovn-cms-options").filter_map(lease).collect(),
             is_gateway: option("ovn-cms-options").any(|option| option == "enable-chassis-as-gw"),
@@ -124,74 +150,4 @@ pub async fn record(db: &Database, chassis: &[Chassis], sequence: i64) -> Result
         }
     }
     Ok(db.commit().await?)
-}
-
-/// The chassis that offer to be gateways.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Gateways {
-    /// The built-in OVN has its provider network on this chassis, whatever other hosts offer.
-    built_in: Option<String>,
-    /// The physical networks of each chassis.
-    offers: BTreeMap<String, BTreeSet<String>>,
-}
-
-impl Gateways {
-    pub fn new(chassis: &[Chassis], built_in: Option<&str>) -> Gateways {
-        let offering = chassis.iter().filter(|it| it.is_gateway && built_in != Some(&it.name));
-        let offers = offering.map(|it| (it.name.clone(), it.bridge_mappings.keys().cloned().collect()));
-        Gateways { built_in: built_in.map(Into::into), offers: offers.collect() }
-    }
-
-    /// The chassis for a router's gateway port, the preferred one last. Rendezvous hashing spreads the routers, and
-    /// moves only those that a new or removed chassis affects.
-    pub fn choose(&self, port: &str, physical_network: Option<&str>) -> Vec<&str> {
-        if let Some(own) = &self.built_in
-            && physical_network.is_none_or(|network| network == PHYSICAL_NETWORK)
-        {
-            return vec![own];
-        }
-        let reaches = |networks: &BTreeSet<String>| physical_network.is_none_or(|it| networks.contains(it));
-        let offers = self.offers.iter().filter(|(_, networks)| reaches(networks));
-        let mut names: Vec<&str> = offers.map(|(name, _)| name.as_str()).collect();
-        // Without a chassis, OVN would route through the port and skip NAT.
-        if names.is_empty() {
-            return vec![CHASSIS];
-        }
-        names.sort_by_cached_key(|name| *blake3::hash(format!("{port} {name}").as_bytes()).as_bytes());
-        names.split_off(names.len().saturating_sub(MAX_GATEWAYS))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn chassis(name: &str, is_gateway: bool, network: &str) -> Chassis {
-        let bridge_mappings = [(network.to_owned(), "br-ex".to_owned())].into();
-        Chassis { name: name.into(), is_gateway, bridge_mappings, ..Chassis::default() }
-    }
-
-    #[test]
-    fn a_gateway_must_offer_and_reach_the_network() {
-        let all = [chassis("a", true, "public"), chassis("b", false, "public"), chassis("c", true, "other")];
-        let (external, built_in) = (Gateways::new(&all, None), Gateways::new(&all, Some(CHASSIS)));
-        assert_eq!(external.choose("port", Some("public")), ["a"]);
-        assert_eq!(external.choose("port", Some("unmapped")), [CHASSIS]);
-        assert_eq!(built_in.choose("port", Some("public")), [CHASSIS]);
-        assert_eq!(built_in.choose("port", Some("other")), ["c"]);
-    }
-
-    #[test]
-    fn removing_a_gateway_moves_only_its_routers() {
-        let all: Vec<Chassis> = (0..8).map(|number| chassis(&number.to_string(), true, "public")).collect();
-        let (before, after) = (Gateways::new(&all, None), Gateways::new(&all[1..], None));
-        let mut used = BTreeSet::new();
-        for port in (0..200).map(|number| format!("port {number}")) {
-            let (old, new) = (before.choose(&port, Some("public")), after.choose(&port, Some("public")));
-            assert_eq!(old.len(), MAX_GATEWAYS);
-            assert_eq!(new.last(), old.iter().rfind(|name| **name != "0"));
-            used.extend(old.last().copied());
-        }
-        assert_eq!(used.len(), all.len());
-    }
 }

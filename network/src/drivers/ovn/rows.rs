@@ -79,7 +79,9 @@ impl Table {
             Table::Route => child("Logical_Router_Static_Route", &["ip_prefix", "nexthop"], &[], &[]),
             Table::Policy => child("Logical_Router_Policy", &["match", "action"], &["priority"], &[]),
             Table::Qos => child("QoS", &["direction", "match"], &["priority"], &["action"]),
-            Table::Nat => child("NAT", &["type", "external_ip", "logical_ip"], &[], &[]),
+            Table::Nat => {
+                child("NAT", &["type", "external_ip", "logical_ip"], &["logical_port", "external_mac"], &[])
+            }
         }
     }
 

@@ -2,23 +2,28 @@
 //! DHCP options reach OVN.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
-use kodiak_host::{METADATA_ADDRESS, METADATA_MAC, chassis_hostname, metadata_port};
+use kodiak_host::{
+    EXTERNAL_GATEWAY, GATEWAY_MARKER, METADATA_ADDRESS, METADATA_MAC, PHYSICAL_NETWORK, chassis_hostname,
+    metadata_port,
+};
 use serde_json::json;
 
-use super::chassis::Gateways;
-use super::rows::{Options, Row, Table};
+use super::gateways::Gateways;
+use super::rows::{Options, Row, RowId, Table};
 use super::{dhcp, firewall, lan};
 use crate::model::dns::Records;
 use crate::model::{
-    FLOATING_IP, FixedIp, FloatingIp, Ipv6Mode, Link, Mac, Port, PortContext, ROUTER_GATEWAY, Router,
-    Segment, Subnet, Unit,
+    FLOATING_IP, FixedIp, FloatingIp, Ipv6Mode, Link, Mac, Network, NetworkType, Port, PortContext,
+    ROUTER_GATEWAY, Router, Segment, Subnet, Unit,
 };
 
 pub fn rows(unit: &Unit, gateways: &Gateways) -> Vec<Row> {
     match unit {
         Unit::Network(segment, records) => {
-            network(segment).into_iter().chain(dns(segment, records)).collect()
+            let marker = gateway_marker(&segment.network, gateways);
+            network(segment).into_iter().chain(dns(segment, records)).chain(marker).collect()
         }
         Unit::SecurityGroup(group, rules) => firewall::group(&group.id, rules),
         Unit::Router(resource, links) => router(resource, links),
@@ -28,7 +33,7 @@ pub fn rows(unit: &Unit, gateways: &Gateways) -> Vec<Row> {
             router_port(port, segment, context, gateways)
         }
         Unit::Port(port, segment, context) => guest_port(port, segment, context),
-        Unit::FloatingIp(floating) => floating_ip(floating).into_iter().collect(),
+        Unit::FloatingIp(floating, host) => floating_ip(floating, host, gateways),
     }
 }
 
@@ -159,12 +164,7 @@ fn router_port(port: &Port, segment: &Segment, context: &PortContext, gateways: 
     if port.device_owner == ROUTER_GATEWAY {
         // Announces floating IPs by gratuitous ARP.
         options.insert("nat-addresses", "router".into());
-        let chosen = gateways.choose(&port.id, segment.network.physical_network.as_deref());
-        rows.extend((1_i64..).zip(chosen).map(|(priority, chassis)| {
-            let row =
-                Row::new(Table::GatewayChassis.derived(&port.id, chassis)).with("chassis_name", chassis);
-            row.with("name", format!("{name}-{chassis}")).with("priority", priority).under(id)
-        }));
+        rows.extend(gateway_chassis(&port.id, id, &segment.network, gateways));
     } else if let Some(advertised) = subnets(port, segment).find_map(|subnet| advertisements(subnet, segment))
     {
         inner = inner.map("ipv6_ra_configs", advertised);
@@ -172,6 +172,38 @@ fn router_port(port: &Port, segment: &Segment, context: &PortContext, gateways: 
     let outer = switch_port(port, segment).with("type", "router").with("addresses", "router");
     rows.extend([inner, outer.map("options", options)]);
     rows
+}
+
+fn gateway_chassis(port: &str, parent: RowId, network: &Network, gateways: &Gateways) -> Vec<Row> {
+    let row = |(priority, chassis): (i64, &str)| {
+        let row = Row::new(Table::GatewayChassis.derived(port, chassis)).with("chassis_name", chassis);
+        row.with("name", format!("lrp-{port}-{chassis}")).with("priority", priority).under(parent)
+    };
+    (1..).zip(gateways.choose(port, network.physical_network.as_deref())).map(row).collect()
+}
+
+/// A router that only responds to ARP. That tells a control node, without any database, that it has become the gateway.
+fn gateway_marker(network: &Network, gateways: &Gateways) -> Vec<Row> {
+    const NAME: &str = "gateway-marker";
+    let is_built_in = network.network_type == NetworkType::Flat
+        && network.physical_network.as_deref() == Some(PHYSICAL_NETWORK);
+    if !is_built_in || !gateways.has_members() {
+        return Vec::new();
+    }
+    let router = Row::new(Table::Router.of(NAME)).with("name", NAME);
+    let inner = Row::new(Table::RouterPort.of(NAME))
+        .with("name", format!("lrp-{NAME}"))
+        .with("mac", "fa:16:3f:00:71:04")
+        .set("networks", [GATEWAY_MARKER.to_string()])
+        .under(router.id);
+    let outer = Row::new(Table::SwitchPort.of(NAME))
+        .with("name", NAME)
+        .with("type", "router")
+        .with("addresses", "router")
+        .map("options", [("router-port", format!("lrp-{NAME}"))].into())
+        .under(Table::Switch.of(&network.id));
+    let chassis = gateway_chassis(NAME, inner.id, network, gateways);
+    [router, inner, outer].into_iter().chain(chassis).collect()
 }
 
 /// Makes a router port reject large packets with an ICMP error. A gateway checks inbound packets for all the router's
@@ -246,10 +278,32 @@ fn source_filter(router: &Router, gateway: &Link, sources: &[String]) -> [Row; 2
     ]
 }
 
-fn floating_ip(floating: &FloatingIp) -> Option<Row> {
-    let row = Row::new(Table::Nat.of(&floating.id))
-        .with("type", "dnat_and_snat")
-        .with("external_ip", floating.floating_ip_address.to_string())
-        .with("logical_ip", floating.fixed_ip_address?.to_string());
-    Some(row.under(Table::Router.of(floating.router_id.as_ref()?)))
+/// `host` is the one to which the floating IP's port is bound.
+fn floating_ip(floating: &FloatingIp, host: &str, gateways: &Gateways) -> Vec<Row> {
+    let (Some(port), Some(fixed), Some(router)) =
+        (&floating.port_id, floating.fixed_ip_address, &floating.router_id)
+    else {
+        return Vec::new();
+    };
+    let (address, router) = (floating.floating_ip_address, Table::Router.of(router));
+    let nat = |id: RowId| {
+        let row = Row::new(id).with("type", "dnat_and_snat").under(router);
+        row.with("external_ip", address.to_string()).with("logical_ip", fixed.to_string())
+    };
+    let (IpAddr::V4(own), true) = (address.0, gateways.is_served_by(host, address)) else {
+        return vec![nat(Table::Nat.of(&floating.id))];
+    };
+
+    // Release 0.4.0 does not know the two further columns. It replaces a row with another id.
+    let nat = nat(Table::Nat.derived(&floating.id, "distributed"));
+    let mac = own.octets().iter().fold("0a:6d".to_owned(), |mac, byte| format!("{mac}:{byte:02x}"));
+    // A migrated guest runs on its new host before its port is bound there. Its packets would leave with the router's
+    // address meanwhile, and its peers would reset their connections.
+    let is_early =
+        format!("ip4.src == {fixed} && reg0 == {EXTERNAL_GATEWAY} && !is_chassis_resident(\"{port}\")");
+    let hold = Row::new(Table::Policy.derived(&floating.id, "hold")).under(router);
+    vec![
+        nat.with("logical_port", &**port).with("external_mac", mac),
+        hold.with("priority", 3).with("match", is_early).with("action", "drop"),
+    ]
 }

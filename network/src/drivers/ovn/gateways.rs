@@ -1,0 +1,157 @@
+//! Chooses the chassis that carry the routers' outside traffic, and those that serve floating IPs themselves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
+
+use kodiak_host::{CHASSIS, PHYSICAL_NETWORK};
+
+use super::chassis::Chassis;
+use crate::model::Ip;
+
+/// OVN monitors each pair of a router's gateways, so Neutron has the same limit.
+const MAX_GATEWAYS: usize = 5;
+/// A chassis that has lost all other gateways takes itself for cut off, and stops routing. A single backup would therefore
+/// stop the preferred gateway by failing.
+const MIN_BACKUPS: usize = 2;
+
+/// The chassis that offer to be gateways.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gateways {
+    /// The built-in OVN has its provider network on this chassis, whatever other hosts offer.
+    built_in: Option<String>,
+    /// `None` unless the built-in OVN has failover.
+    members: Option<Members>,
+    /// The physical networks of each chassis.
+    offers: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// The control nodes, each of which has a provider network of its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Members {
+    /// The chassis that take the routers over, the preferred one last.
+    backups: Vec<String>,
+    /// The floating IPs that each host can serve.
+    ranges: BTreeMap<String, RangeInclusive<Ipv4Addr>>,
+}
+
+impl Gateways {
+    pub fn new(chassis: &[Chassis], built_in: Option<&str>) -> Gateways {
+        let offering = chassis.iter().filter(|it| it.is_gateway && built_in != Some(&it.name));
+        let offers = offering.map(|it| (it.name.clone(), it.bridge_mappings.keys().cloned().collect()));
+        Gateways { built_in: built_in.map(Into::into), members: None, offers: offers.collect() }
+    }
+
+    /// Lets the control nodes share the work of the built-in provider network. A live chassis has applied `sequence`.
+    pub fn with_members(self, chassis: &[Chassis], sequence: i64) -> Gateways {
+        let members = || chassis.iter().filter(|it| it.is_member && it.is_gateway);
+        let mut backups: Vec<&Chassis> =
+            members().filter(|it| self.built_in.as_ref() != Some(&it.name)).collect();
+        // A dead backup stays, because the routers pause while OVN begins to monitor a new set of chassis.
+        if backups.len() < MIN_BACKUPS || backups.iter().all(|it| it.sequence < sequence) {
+            backups.clear();
+        }
+        let backups = backups.iter().take(MAX_GATEWAYS - 1).rev().map(|it| it.name.clone()).collect();
+        let ranges = members().filter_map(|it| Some((it.host.clone(), it.floating_range.clone()?))).collect();
+        Gateways { members: Some(Members { backups, ranges }), ..self }
+    }
+
+    pub fn has_members(&self) -> bool {
+        self.members.is_some()
+    }
+
+    /// Whether a host serves this floating IP for a port that is bound to it. Otherwise the router's gateway does.
+    pub fn is_served_by(&self, host: &str, address: Ip) -> bool {
+        let range = self.members.as_ref().and_then(|members| members.ranges.get(host));
+        matches!(address.0, IpAddr::V4(address) if range.is_some_and(|range| range.contains(&address)))
+    }
+
+    /// The chassis for a router's gateway port, the preferred one last.
+    ///
+    /// On the built-in provider network all routers have the same, because they share one address on the LAN. Elsewhere
+    /// rendezvous hashing spreads the routers, and moves only those that a new or removed chassis affects.
+    pub fn choose(&self, port: &str, physical_network: Option<&str>) -> Vec<&str> {
+        if let Some(own) = &self.built_in
+            && physical_network.is_none_or(|network| network == PHYSICAL_NETWORK)
+        {
+            let backups = self.members.iter().flat_map(|members| &members.backups);
+            return backups.chain([own]).map(String::as_str).collect();
+        }
+        let reaches = |networks: &BTreeSet<String>| physical_network.is_none_or(|it| networks.contains(it));
+        let offers = self.offers.iter().filter(|(_, networks)| reaches(networks));
+        let mut names: Vec<&str> = offers.map(|(name, _)| name.as_str()).collect();
+        // Without a chassis, OVN would route through the port and skip NAT.
+        if names.is_empty() {
+            return vec![CHASSIS];
+        }
+        names.sort_by_cached_key(|name| *blake3::hash(format!("{port} {name}").as_bytes()).as_bytes());
+        names.split_off(names.len().saturating_sub(MAX_GATEWAYS))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chassis(name: &str, is_gateway: bool, network: &str) -> Chassis {
+        let bridge_mappings = [(network.to_owned(), "br-ex".to_owned())].into();
+        Chassis { name: name.into(), is_gateway, bridge_mappings, ..Chassis::default() }
+    }
+
+    #[test]
+    fn a_gateway_must_offer_and_reach_the_network() {
+        let all = [chassis("a", true, "public"), chassis("b", false, "public"), chassis("c", true, "other")];
+        let (external, built_in) = (Gateways::new(&all, None), Gateways::new(&all, Some(CHASSIS)));
+        assert_eq!(external.choose("port", Some("public")), ["a"]);
+        assert_eq!(external.choose("port", Some("unmapped")), [CHASSIS]);
+        assert_eq!(built_in.choose("port", Some("public")), [CHASSIS]);
+        assert_eq!(built_in.choose("port", Some("other")), ["c"]);
+    }
+
+    fn member(name: &str, sequence: i64) -> Chassis {
+        let floating_range = Some(Ipv4Addr::new(10, 1, 0, 2)..=Ipv4Addr::new(10, 1, 0, 9));
+        Chassis {
+            host: name.into(),
+            is_member: true,
+            sequence,
+            floating_range,
+            ..chassis(name, true, "public")
+        }
+    }
+
+    fn shared(all: &[Chassis]) -> Gateways {
+        Gateways::new(all, Some("b")).with_members(all, 7)
+    }
+
+    #[test]
+    fn backups_are_used_only_where_their_failure_cannot_stop_the_routers() {
+        let order = |all: &[Chassis]| shared(all).choose("port", Some("public")).concat();
+        assert_eq!(order(&[member("a", 7), member("b", 7), member("c", 7)]), "cab");
+        assert_eq!(order(&[member("a", 6), member("b", 7), member("c", 7)]), "cab");
+        assert_eq!(order(&[member("a", 6), member("b", 7), member("c", 6)]), "b");
+        assert_eq!(order(&[member("a", 7), member("b", 7)]), "b");
+    }
+
+    #[test]
+    fn a_joined_host_cannot_make_itself_a_gateway() {
+        let joined = Chassis { is_member: false, ..member("0", 7) };
+        let gateways = shared(&[joined, member("a", 7), member("b", 7), member("c", 7)]);
+        assert_eq!(gateways.choose("port", Some("public")), ["c", "a", "b"]);
+        let serves = |host, last: u8| gateways.is_served_by(host, Ip([10, 1, 0, last].into()));
+        assert_eq!((serves("a", 9), serves("a", 10), serves("0", 9)), (true, false, false));
+    }
+
+    #[test]
+    fn removing_a_gateway_moves_only_its_routers() {
+        let all: Vec<Chassis> = (0..8).map(|number| chassis(&number.to_string(), true, "public")).collect();
+        let (before, after) = (Gateways::new(&all, None), Gateways::new(&all[1..], None));
+        let mut used = BTreeSet::new();
+        for port in (0..200).map(|number| format!("port {number}")) {
+            let (old, new) = (before.choose(&port, Some("public")), after.choose(&port, Some("public")));
+            assert_eq!(old.len(), MAX_GATEWAYS);
+            assert_eq!(new.last(), old.iter().rfind(|name| **name != "0"));
+            used.extend(old.last().copied());
+        }
+        assert_eq!(used.len(), all.len());
+    }
+}
