@@ -417,6 +417,10 @@ bench-failover: build ## Measure the outage after one of three machines loses po
 	@$(ENV) image=$$(scripts/guest-image) && scripts/isolated "$$(scripts/clients)/bin/python" \
 		bench/cluster/guest_failover.py "$$CARGO_TARGET_DIR/release/kodiak" "$$image" $(ARGS)
 
+bench-network: build ## Measure guests' TCP throughput beside a Linux bridge, on an emulated Debian server (needs root)
+	@scripts/packages $(CLOUD_PACKAGES)
+	@bench/network/run $(ARGS)
+
 bench-reboots: build ## Measure the pauses of a guest and of API clients while three machines reboot in turn (needs root)
 	@scripts/packages $(FAILOVER_PACKAGES) $(CLOUD_PACKAGES)
 	@$(ENV) image=$$(scripts/guest-image) && scripts/isolated "$$(scripts/clients)/bin/python" \
