@@ -343,8 +343,10 @@ impl Pool {
 
     async fn reuse_or_open(&self) -> Result<PoolConnection<Any>, sqlx::Error> {
         let pool = &self.connections;
-        let would_open = pool.num_idle() == 0 && pool.size() < pool.options().get_max_connections();
-        let _turn = if would_open { self.opening.acquire().await.ok() } else { None };
+        let would_open = || pool.num_idle() == 0 && pool.size() < pool.options().get_max_connections();
+        // Once the pool is full, all callers must wait in its own queue, or later ones would overtake them.
+        let _turn =
+            if would_open() { self.opening.acquire().await.ok().filter(|_| would_open()) } else { None };
         pool.acquire().await
     }
 
