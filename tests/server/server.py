@@ -36,7 +36,11 @@ def check(*command):
 
 
 class Server:
-    def __init__(self, image: Path, folder: Path):
+    def __init__(self, image: Path, folder: Path, counts_instructions: bool = False):
+        """With `counts_instructions`, the server's clock advances two nanoseconds for each instruction.
+
+        Its programs then see a slow CPU of a fixed speed, so their timeouts do not depend on this computer.
+        """
         assert os.environ.get("KODIAK_ISOLATED"), "run these tests with tests/server/run"
         self.key, self.console = image / "key", folder / "console.log"
         self.options = [*SSH, "-i", str(self.key)]
@@ -52,6 +56,7 @@ class Server:
         qemu += ["-drive", f"file={folder / 'disk'},if=virtio,cache=unsafe"]
         qemu += ["-nic", "tap,ifname=lan,script=no,downscript=no,model=virtio-net-pci"]
         qemu += ["-monitor", f"unix:{folder / 'monitor'},server,nowait"]
+        qemu += ["-icount", "shift=1"] if counts_instructions else []
         self.qemu = subprocess.Popen(qemu)
 
     def close(self):

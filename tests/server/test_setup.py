@@ -19,7 +19,8 @@ UNITS = ["kodiak.service", "kodiak-address.service", "kodiak-lan@eth0.service"]
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
-    server = Server(Path(os.environ["KODIAK_SERVER_IMAGE"]), tmp_path_factory.mktemp("server"))
+    image = Path(os.environ["KODIAK_SERVER_IMAGE"])
+    server = Server(image, tmp_path_factory.mktemp("server"), counts_instructions=True)
     try:
         wait_until("the server has booted", server.boot_id)
         for package in Path(os.environ["KODIAK_PACKAGE"]).parent.glob("*.deb"):
