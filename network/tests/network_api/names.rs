@@ -76,3 +76,28 @@ async fn no_guest_resolves_the_names_of_another_project() {
     })
     .await;
 }
+
+/// Asks for `web.internal` with an EDNS record, as systemd-resolved does, and prints the address in the response.
+const EDNS_LOOKUP: &str = r#"python3 -c '
+import socket
+client = socket.socket(type=socket.SOCK_DGRAM)
+client.settimeout(1)
+header, options = bytes.fromhex("1234 0100 0001 0000 0000 0001"), bytes.fromhex("00 0029 04d0 00000000 0000")
+client.sendto(header + b"\3web\10internal\0\0\1\0\1" + options, ("203.0.113.1", 53))
+print(socket.inet_ntoa(client.recv(512)[-4:]))'"#;
+
+#[tokio::test]
+async fn a_query_with_edns_gets_a_response_from_an_ovn_after_23_03() {
+    with_guests(async |cloud| {
+        let tenant = cloud.tenant(ALICE, "10.1.0.0/24").await;
+        let guest = Guest::boot(cloud, ALICE, &tenant.network, at("10.1.0.5", "web")).await;
+        assert_resolves(&guest, "a", "web.internal", "10.1.0.5").await;
+
+        if guest.eventually("ovn-controller --version").await.starts_with("ovn-controller 23.03") {
+            guest.cannot(EDNS_LOOKUP).await;
+        } else {
+            assert_eq!(guest.eventually(EDNS_LOOKUP).await.trim(), "10.1.0.5");
+        }
+    })
+    .await;
+}

@@ -202,7 +202,10 @@ async fn guests_get_leases_metadata_snat_and_floating_ips() {
         let routes = "169.254.169.254/32 0.0.0.0 0.0.0.0/0 10.1.0.1";
         assert_eq!(
             guest.lease,
-            format!("lease {}/24 mtu 1442 file a, b}} routes {routes}\n", address(&guest.port))
+            format!(
+                "domain internal\nlease {}/24 mtu 1442 file a, b}} routes {routes}\n",
+                address(&guest.port)
+            )
         );
 
         let _metadata = serve_metadata(&cloud.host, &network).await;
