@@ -42,6 +42,8 @@ pub(crate) struct State {
     last_contact: Option<Instant>,
     /// When another node last used the routers' address on the LAN.
     other_gateway: Option<Instant>,
+    /// When the active node last found that its tunnels reach no other node.
+    isolation: Option<Instant>,
     /// When a migrated guest last arrived.
     arrival: Option<Instant>,
 }
@@ -135,6 +137,15 @@ impl Host {
     /// Tells the host that a migrated guest has begun to run here, so that it takes the guest's floating IPs over sooner.
     pub fn expect_floating_ips(&self) {
         self.failover_state(|state| state.arrival = Some(Instant::now()));
+    }
+
+    pub(crate) fn note_isolation(&self) {
+        self.failover_state(|state| state.isolation = Some(Instant::now()));
+    }
+
+    /// Whether this active node must be the only gateway, because no tunnel to another node works.
+    pub fn is_isolated(&self) -> bool {
+        is_recent(self.failover_state(|state| state.isolation).flatten())
     }
 
     pub(crate) fn note_other_gateway(&self) {

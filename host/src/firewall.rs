@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::SystemTime;
 
 use ipnet::Ipv4Net;
 use serde::Deserialize;
@@ -9,7 +10,9 @@ use serde::Deserialize;
 use crate::error::{Error, Result};
 use crate::switch::OVERLAY_MTU;
 use crate::tunnel::{GENEVE_PORT, VXLAN_PORT};
-use crate::{Backend, Datapath, EXTERNAL_CIDR, EXTERNAL_DNS, EXTERNAL_GATEWAY, Host, Lan, process};
+use crate::{
+    Backend, Datapath, EXTERNAL_CIDR, EXTERNAL_DNS, EXTERNAL_GATEWAY, Host, KernelEvents, Lan, process,
+};
 
 pub(crate) const UPLINK_DEVICE: &str = "uplink";
 /// The network between the namespace and slirp4netns: a documentation range, so it hides no real destination.
@@ -43,6 +46,34 @@ struct Denied {
     allowed: BTreeSet<Ipv4Net>,
 }
 
+/// What the rules were last derived from. Reading it again starts programs, which would keep a slow machine busy.
+#[derive(Debug, Default)]
+pub(crate) struct Readings {
+    /// The length and the time of the southbound database's file, when its chassis were listed.
+    southbound: Option<(u64, SystemTime)>,
+    routes: Option<MachineRoutes>,
+}
+
+#[derive(Debug)]
+struct MachineRoutes {
+    changes: KernelEvents,
+    local: BTreeSet<Ipv4Net>,
+    subnets: BTreeSet<Ipv4Net>,
+}
+
+impl MachineRoutes {
+    async fn refresh(known: Option<MachineRoutes>) -> Result<MachineRoutes> {
+        if let Some(known) = known.filter(|known| !known.changes.take()) {
+            return Ok(known);
+        }
+        Ok(MachineRoutes {
+            changes: KernelEvents::routes(),
+            local: machine_routes(&["table", "all", "type", "local"]).await?,
+            subnets: machine_routes(&["proto", "kernel", "scope", "link"]).await?,
+        })
+    }
+}
+
 /// The optional devices that the kernel listens to.
 #[derive(Default)]
 struct Links {
@@ -73,15 +104,20 @@ impl Host {
         if !self.serves_southbound() {
             return Ok(());
         }
-        let listed = self.namespace()?.script("ovn-sbctl", LIST_CHASSIS_ADDRESSES, &[]).await?;
-        // A standby's copy is empty until it has synchronised.
-        if listed.trim().is_empty() && self.is_standby() {
+        let file = self.folder().join("state/sb.db").metadata().ok();
+        let version = file.and_then(|file| Some((file.len(), file.modified().ok()?)));
+        if version.is_some() && version == self.firewall_readings().lock().southbound {
             return Ok(());
         }
-        self.record_addresses(
-            CHASSIS_ADDRESSES,
-            &listed.lines().filter_map(|line| line.parse().ok()).collect(),
-        )
+
+        let listed = self.namespace()?.script("ovn-sbctl", LIST_CHASSIS_ADDRESSES, &[]).await?;
+        let addresses: BTreeSet<Ipv4Addr> = listed.lines().filter_map(|line| line.parse().ok()).collect();
+        // A standby's copy is empty until it has synchronised.
+        if !addresses.is_empty() || !self.is_standby() {
+            self.record_addresses(CHASSIS_ADDRESSES, &addresses)?;
+        }
+        self.firewall_readings().lock().southbound = version;
+        Ok(())
     }
 
     fn record_addresses(&self, file: &str, addresses: &BTreeSet<Ipv4Addr>) -> Result<()> {
@@ -124,7 +160,11 @@ impl Host {
     async fn denied(&self) -> Result<Denied> {
         let settings = self.settings();
         let has_tunnels = settings.tunnel_address.is_some();
-        let mut always = machine_routes(&["table", "all", "type", "local"]).await?;
+        let known = self.firewall_readings().lock().routes.take();
+        let routes = MachineRoutes::refresh(known).await?;
+        let (mut always, subnets) = (routes.local.clone(), routes.subnets.clone());
+        self.firewall_readings().lock().routes = Some(routes);
+
         always.extend(settings.uplink_deny.iter().filter_map(|text| text.parse::<Ipv4Net>().ok()));
         for file in [CHASSIS_ADDRESSES, PROTECTED_ADDRESSES] {
             let text = self.folder().read(file)?.unwrap_or_default();
@@ -133,7 +173,6 @@ impl Host {
         if !has_tunnels {
             return Ok(Denied { always, ..Denied::default() });
         }
-        let subnets = machine_routes(&["proto", "kernel", "scope", "link"]).await?;
         let allowed = settings.uplink_allow.iter().filter_map(|text| text.parse().ok()).collect();
         Ok(Denied { always, has_tunnels, subnets, allowed })
     }
@@ -234,20 +273,27 @@ fn kernel_tunnel_rules() -> String {
 
 /// For nodes that share the LAN's range. They route to each other's floating IPs over the LAN.
 ///
-/// The namespace answers no ARP request for an address that another node uses. The kernel does this, because a node that was
+/// The namespace sends no ARP for an address that another node uses. The kernel does this, because a node that was
 /// replaced may have lost its database or its Kodiak process.
 fn shared_rules(lan: &Lan) -> String {
     let (range, floating) =
         (format!("{}-{}", lan.first, lan.last), format!("{}-{}", lan.first_floating(), lan.last));
     let (own, is_node) = (lan.first, "& ff:ff:00:00:00:00 == 0a:6b:00:00:00:00");
+    // No tunnel ends at a floating IP, so this traffic may use the tunnels' ports too.
+    let between_nodes = format!(
+        r#"iifname "br-ex" oifname "lan" ip saddr {{ {EXTERNAL_CIDR}, {floating} }} ip daddr {floating}"#
+    );
     format!(
         r#"
         add set arp kodiak taken {{ type ipv4_addr; flags dynamic, timeout; timeout 60s; }}
-        insert rule arp kodiak input iifname "lan" arp operation request arp daddr ip @taken drop
         insert rule arp kodiak input iifname "lan" arp saddr ether {is_node} arp saddr ip {range} update @taken {{ arp saddr ip }}
+        add chain arp kodiak output {{ type filter hook output priority 0; }}
+        add rule arp kodiak output oifname "lan" arp saddr ip @taken drop
         add rule inet kodiak early iifname "lan" ether saddr {is_node} ip saddr {floating} ip daddr {range} accept
         insert rule inet kodiak input ip daddr {floating} drop
-        insert rule inet kodiak lan iifname "br-ex" ip saddr {{ {EXTERNAL_CIDR}, {floating} }} ip daddr {floating} accept
+        insert rule inet kodiak lan iifname "br-ex" ip daddr {floating} oifname != {{ "br-ex", "lan" }} drop
+        insert rule inet kodiak lan {between_nodes} accept
+        insert rule inet kodiak forward {between_nodes} meta l4proto udp accept
         insert rule inet kodiak masquerading oifname "lan" ip saddr {EXTERNAL_CIDR} snat ip to {own}
         "#
     )

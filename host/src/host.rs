@@ -20,7 +20,7 @@ use crate::layout::LAYOUT_FILE;
 use crate::namespace::Namespace;
 use crate::process::{self, Process};
 use crate::socket::{self, Network};
-use crate::{Backend, CHASSIS, Role, Settings, bridge, openflow, sandbox, southbound};
+use crate::{Backend, CHASSIS, Role, Settings, bridge, firewall, openflow, sandbox, southbound};
 
 const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failed restart, so that a broken daemon does not flood the log.
@@ -42,6 +42,7 @@ struct Inner {
     started: watch::Sender<bool>,
     /// The rules in the firewall. `None` until this process has completed the configuration.
     configured: Mutex<Option<String>>,
+    firewall_readings: Mutex<firewall::Readings>,
 }
 
 impl Host {
@@ -68,6 +69,7 @@ impl Host {
             role,
             started: watch::Sender::new(false),
             configured: Mutex::new(None),
+            firewall_readings: Mutex::default(),
         }))
     }
 
@@ -167,15 +169,19 @@ impl Host {
 
     /// Opens a TCP connection from the host's network, for example to a floating IP.
     pub async fn connect(&self, address: SocketAddr) -> Result<TcpStream> {
-        if self.is_served_elsewhere(address)? {
-            return TcpStream::connect(address).await.context(format!("connect to {address}"));
+        if let Some(stream) = self.connect_in_shared_range(address).await? {
+            return Ok(stream);
         }
-        if self.is_recorded_as_standby()? && !self.is_in_lan_range(address)? {
+        if self.is_recorded_as_standby()? {
             return Err(Error::Settings(format!(
                 "{} is reachable only on the node that runs OVN, and this is a standby; see `kodiak lan enable`",
                 address.ip()
             )));
         }
+        self.connect_inside(address).await
+    }
+
+    pub(crate) async fn connect_inside(&self, address: SocketAddr) -> Result<TcpStream> {
         let socket = socket::create(&self.namespace()?, Network::Host, process::command("true")).await?;
         socket.connect(address).await.context(format!("connect to {address}"))
     }
@@ -240,6 +246,10 @@ impl Host {
 
     pub(crate) fn failover(&self) -> Option<&Failover> {
         self.0.failover.as_ref()
+    }
+
+    pub(crate) fn firewall_readings(&self) -> &Mutex<firewall::Readings> {
+        &self.0.firewall_readings
     }
 
     pub(crate) fn role(&self) -> &Role {

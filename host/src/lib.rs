@@ -20,6 +20,7 @@ mod failover;
 mod firewall;
 mod folder;
 mod host;
+mod kernel_events;
 mod lan;
 mod layout;
 mod memory;
@@ -49,14 +50,15 @@ pub use crate::error::{Error, Result};
 pub use crate::external::{DatabaseStream, OvnSettings, Stream};
 pub use crate::folder::SharedSocket;
 pub use crate::host::Host;
-pub use crate::lan::{FLOATING_RANGE_OPTION, GATEWAY_MARKER, Lan};
+pub use crate::kernel_events::KernelEvents;
+pub use crate::lan::{FLOATING_RANGE_OPTION, GATEWAY_MARKER, Lan, TUNNEL_MARKER};
 pub use crate::ports::{Tap, tap_name};
 pub use crate::prerequisites::{Check, prerequisites, probe_kvm};
 pub use crate::ra_guard::RA_GUARD_DSCP;
 pub use crate::sandbox::Sandbox;
 pub use crate::settings::{Backend, Datapath, Role, Settings, SystemSettings};
 pub use crate::start_time::process_start_time;
-pub use crate::trunk::{LAN_PHYSICAL_NETWORK, LEASE_OPTION, LanFacts, RuleChanges, Trunk};
+pub use crate::trunk::{LAN_PHYSICAL_NETWORK, LEASE_OPTION, LanFacts, Trunk};
 
 /// The name of the OVN chassis of the control node that runs the built-in OVN.
 pub const CHASSIS: &str = "kodiak";

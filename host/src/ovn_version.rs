@@ -106,16 +106,17 @@ impl Host {
 
     /// That of the running process, which can be older than the installed package.
     async fn controller_version(&self) -> Result<String> {
+        let output = self.command_controller("version").await?;
+        Ok(output.split_whitespace().nth(1).unwrap_or_default().to_owned())
+    }
+
+    /// Sends a command to the running ovn-controller.
+    pub(crate) async fn command_controller(&self, name: &str) -> Result<String> {
         let pid = Daemon::Controller.process(self.folder()).ok_or(Error::NotRunning)?.pid;
         let mut command = process::command("ovs-appctl");
         command.current_dir(self.folder().join("live"));
-        command.args([
-            "--timeout=20",
-            &format!("--target=/proc/self/cwd/ovn-controller.{pid}.ctl"),
-            "version",
-        ]);
-        let output = process::run("ovs-appctl", &mut command).await?;
-        Ok(output.split_whitespace().nth(1).unwrap_or_default().to_owned())
+        command.args(["--timeout=20", &format!("--target=/proc/self/cwd/ovn-controller.{pid}.ctl"), name]);
+        process::run("ovs-appctl", &mut command).await
     }
 
     async fn northd_version(&self) -> Result<String> {

@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 import requests
-from datacenter import Host, until
+from datacenter import NETWORK, Host, until
 from harness import KODIAK, Guest
 from machines import DATABASE, ThreeMachines
 
@@ -178,13 +178,15 @@ def test_the_routers_leave_a_machine_whose_daemons_outlive_kodiak(cloud, guest):
     if places(cloud, guest) == [machine]:
         move(cloud, guest, other)
 
-    def responders():
-        command = ["arping", "-b", "-c", "2", "-I", "datacenter", guest.floating_ip]
+    def responders(address=f"{NETWORK}.200"):
+        command = ["arping", "-b", "-c", "2", "-I", "datacenter", address]
         return {word for word in subprocess.run(command, capture_output=True, text=True).stdout.split() if "[" in word}
 
-    synced, [former] = guest.records(), responders()
+    until(lambda: len(responders(guest.floating_ip) - responders()) == 1, "the guest's host to answer ARP")
+    synced, [former], [guests_host] = guest.records(), responders(), responders(guest.floating_ip)
     machine.kodiak("down", "--keep-guests")
     until(lambda: (found := responders()) and former not in found, "only a standby to answer ARP")
+    assert responders(guest.floating_ip) == {guests_host} != {former}
     assert guest.records()[: len(synced)] == synced
     machine.kodiak("up", "-d")
     assert_rejoins(cloud, machine, guest)

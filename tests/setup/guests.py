@@ -193,7 +193,8 @@ class Worker:
                     self._calls.append((began, source, connection.recv(100)))
 
     def move_to(self, machine: Machine) -> None:
-        """Also forgets the pauses so far."""
+        """Also forgets the pauses so far. It waits for the end of the boot, which an emulated migration can crash."""
+        self.next_source()
         if self._cloud.machines_running(self._cloud.servers()["worker"]) != [machine]:
             self._cloud.live_migrate("worker", machine)
         self.next_source()
@@ -252,7 +253,15 @@ class Writer:
     def _is_reachable(self) -> bool:
         with socket.socket() as probe:
             probe.settimeout(0.5)
-            return probe.connect_ex((self._cloud.address, 22)) == 0 and not self._stop.wait(0.4)
+            if probe.connect_ex((self._cloud.address, 22)) != 0:
+                return False
+            self._stop.wait(0.4)
+            # Closing with unread data sends one reset. If a pause loses that, the guest keeps the connection,
+            # and its ssh server refuses new ones after a few.
+            with contextlib.suppress(OSError):
+                probe.setblocking(False)
+                probe.recv(65536)
+            return not self._stop.is_set()
 
     def _watch(self, name: str, works: Callable[[], bool]) -> None:
         previous = time.monotonic()

@@ -1,5 +1,6 @@
 """Floating IPs and SNAT on three machines. `web` has a floating IP, and `worker` has none."""
 
+import signal
 import socket
 import time
 from collections.abc import Iterator
@@ -36,7 +37,7 @@ def worker(cloud: GuestCloud, tmp_path_factory: pytest.TempPathFactory) -> Itera
 
 
 def in_namespace(machine: Machine, *command: str) -> str:
-    enter = ["nsenter", f"--target={machine.pid_in(DATA / 'host/pids/namespace')}", "--net"]
+    enter = ["nsenter", f"--target={machine.pid_in(DATA / 'host/pids/namespace')}", "--net", "--mount"]
     return machine.run(*enter, *command, user="root").stdout
 
 
@@ -48,7 +49,11 @@ def responders(cloud: GuestCloud, address: str) -> list[Machine]:
 
 
 def wait_until_served(cloud: GuestCloud, address: str, machine: Machine) -> None:
-    wait_until(f"only {machine} serves {address}", lambda: responders(cloud, address), accept=lambda it: it == [machine])
+    def routers() -> list[Machine]:
+        return [it for it in cloud.machines if it.is_on and in_namespace(it, "ip", "route", "show", address)]
+
+    wait_until(f"only {machine} routes {address}", routers, accept=lambda it: it == [machine], interval=0.2)
+    wait_until(f"only {machine} has {address}", lambda: responders(cloud, address), accept=lambda it: it == [machine])
 
 
 def test_a_floating_ip_follows_its_server_and_keeps_a_session(cloud: GuestCloud) -> None:
@@ -86,6 +91,38 @@ def test_a_server_without_a_floating_ip_reaches_one_on_another_machine(cloud: Gu
     wait_until("the worker has reached web", worker.has_reached_web, BOOT_TIMEOUT)
 
 
+def test_the_addresses_return_after_the_switches_have_crashed(cloud: GuestCloud, worker: Worker) -> None:
+    for machine in cloud.machines:
+        machine.signal(signal.SIGKILL, [machine.pid_in(DATA / "host/pids/ovs-vswitchd")])
+    wait_until("the guest answers again", cloud.answers)
+    assert worker.next_source() == ROUTERS
+    wait_until_served(cloud, cloud.address, cloud.machines[1])
+    wait_until_served(cloud, ROUTERS, cloud.machines[0])
+
+
+def test_without_tunnels_the_active_node_routes_alone_and_says_so(cloud: GuestCloud, worker: Worker) -> None:
+    first = cloud.machines[0]
+    chain = "chain input { type filter hook input priority 0; udp dport 6081 drop; }"
+    for machine in cloud.machines:
+        machine.run("nft", f"table ip blocked {{ {chain}; }}", user="root")
+    wait_until("the finding", lambda: "Allow UDP port 6081" in str(status(first)), interval=1)
+    wait_until_served(cloud, ROUTERS, first)
+    assert cloud.answers()
+
+    for machine in cloud.machines:
+        machine.run("nft", "delete table ip blocked", user="root")
+    assert worker.next_source() == ROUTERS
+    wait_until("the finding has ended", lambda: "Allow UDP port 6081" not in str(status(first)), interval=1)
+
+    def has_backups(machine: Machine) -> bool:
+        command = ["ovn-sbctl", "--db=unix:/run/live/sb.sock", "--bare", "--columns=ha_chassis", "list"]
+        groups = in_namespace(machine, *command, "ha_chassis_group").split("\n\n")
+        return all(len(group.split()) == 3 for group in groups)
+
+    wait_until("every router has its backups", lambda: all(map(has_backups, cloud.machines)))
+    worker.move_to(cloud.machines[2])
+
+
 def test_a_dead_gateway_interrupts_only_snat_even_without_a_database(cloud: GuestCloud, worker: Worker) -> None:
     first, second, third = cloud.machines
     with Session(cloud), Writer(cloud) as writer:
@@ -118,4 +155,5 @@ def test_the_gateway_serves_the_floating_ips_of_a_machine_without_its_helper(clo
     third.run("pkill", "-f", "kodiak lan serve", user="root")
     in_namespace(third, "ip", "link", "delete", "lan")
     wait_until("the guest answers again", cloud.answers)
+    assert cloud.kodiak("ssh", "-i", cloud.key, "root@web", "hostname").strip() == "web"
     wait_until("the finding", lambda: "lan-disconnected" in str(status(second)))

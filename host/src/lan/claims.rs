@@ -17,6 +17,12 @@ const MAX_MISSES: u64 = 3 * SECOND;
 const MAX_CONTESTED_MISSES: u64 = 2;
 /// OVN has this long to learn of a move, before the node takes an address back from another.
 const CONTEST_DELAY: u64 = 2 * SECOND;
+/// The same for the routers' address on a standby, which is more likely to be wrong than the node that runs OVN.
+const STANDBY_CONTEST_DELAY: u64 = 10 * SECOND;
+/// OVN's flows are in doubt if they still respond this long after another node has used an address.
+const DOUBT_AFTER_CONTEST: u64 = 3;
+/// The same if an expected address has not appeared after this long.
+const DOUBT_AFTER_ARRIVAL: u64 = 3 * SECOND;
 /// A former address is probed for this long, in case the switch was only slow.
 const MEMORY: u64 = 120 * SECOND;
 /// For this long, a node announces a new address even if its view of the cloud may be outdated.
@@ -28,6 +34,10 @@ const ROUTER_PAUSE: u64 = 5 * SECOND;
 const FLOATING_PAUSE: u64 = 20 * SECOND;
 /// Addresses to probe in each tick at first, and while one is expected. Otherwise the search probes one a second.
 const FAST_BATCH: usize = 128;
+/// A switch that has just restarted may lack its flows for this long, and announces nothing when they are back.
+const WARM_UP: u64 = 60 * SECOND;
+/// The first tick. An adopted address dates from tick 0, so it is not new.
+const START: u64 = NEW_CLAIM;
 
 /// What a node knows about its place in the cloud.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,6 +57,8 @@ pub(super) struct Actions {
     /// Addresses for which the kernel must stop yielding to another node.
     pub take: Vec<Ipv4Addr>,
     pub announce: Vec<Ipv4Addr>,
+    /// Whether ovn-controller should compute its flows afresh. When a port moves, that of OVN 23.03 can keep the old ones.
+    pub recompute: bool,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +84,10 @@ pub(super) struct Claims {
     former: BTreeMap<Ipv4Addr, u64>,
     /// How many addresses the passes over the range have probed.
     swept: u64,
+    /// For how long an address has been expected.
+    waited: u64,
+    /// When the last address appeared.
+    gained: u64,
 }
 
 impl Claims {
@@ -79,7 +95,7 @@ impl Claims {
     pub fn new(first: Ipv4Addr, last: Ipv4Addr, adopted: impl IntoIterator<Item = Ipv4Addr>) -> Claims {
         let adopted = adopted.into_iter().filter(|address| (first..=last).contains(address));
         let served = adopted.map(|address| (address, Claim { misses: 1, ..Claim::default() })).collect();
-        Claims { first, last, now: NEW_CLAIM, served, former: BTreeMap::new(), swept: 0 }
+        Claims { first, last, now: START, served, former: BTreeMap::new(), swept: 0, waited: 0, gained: 0 }
     }
 
     pub fn served(&self) -> BTreeSet<Ipv4Addr> {
@@ -90,6 +106,9 @@ impl Claims {
     pub fn confirm(&mut self, address: Ipv4Addr) {
         if (self.first..=self.last).contains(&address) {
             let since = self.now;
+            if !self.served.contains_key(&address) {
+                self.gained = since;
+            }
             let claim = self.served.entry(address).or_insert_with(|| Claim { since, ..Claim::default() });
             (claim.checked, claim.misses) = (self.now, 0);
             self.former.remove(&address);
@@ -108,16 +127,20 @@ impl Claims {
         self.give_up_silent();
 
         let mut actions = Actions { probe: self.search(standing.expects_address), ..Actions::default() };
+        self.waited = if standing.expects_address { self.waited + 1 } else { 0 };
+        actions.recompute = self.waited == DOUBT_AFTER_ARRIVAL && self.now - self.gained > self.waited;
+
         for (&address, claim) in &mut self.served {
+            actions.recompute |= claim.contested.is_some_and(|since| self.now - since == DOUBT_AFTER_CONTEST);
             let is_router = address == self.first;
-            let is_current = if is_router { standing.has_lease } else { standing.is_in_contact };
-            if claim.misses == 0 && (is_current || self.now - claim.since < NEW_CLAIM) {
+            let delay = if is_router && !standing.has_lease { STANDBY_CONTEST_DELAY } else { CONTEST_DELAY };
+            if claim.misses == 0 && (standing.is_in_contact || self.now - claim.since < NEW_CLAIM) {
                 let pause = if is_router { ROUTER_PAUSE } else { FLOATING_PAUSE };
-                claim.announce_if_due(address, self.now, pause, &mut actions);
+                claim.announce_if_due(address, self.now, (delay, pause), &mut actions);
             }
 
             let is_in_doubt =
-                claim.misses > 0 || claim.contested.is_some_and(|since| self.now - since <= CONTEST_DELAY);
+                claim.misses > 0 || claim.contested.is_some_and(|since| self.now - since <= delay);
             if is_in_doubt || self.now - claim.checked >= PROBE_INTERVAL {
                 claim.checked = self.now;
                 claim.misses += 1;
@@ -139,9 +162,11 @@ impl Claims {
     /// The addresses to probe among those that are not served. OVN announces a new one by itself, but only after a second.
     fn search(&mut self, is_urgent: bool) -> BTreeSet<Ipv4Addr> {
         let size = u64::from(self.last.to_bits() - self.first.to_bits()) + 1;
-        let count = match is_urgent || self.swept < size {
+        let is_whole_second = self.now.is_multiple_of(SECOND);
+        let is_new = self.now - START < WARM_UP;
+        let count = match is_urgent || self.swept < size || is_new && is_whole_second {
             true => FAST_BATCH,
-            false => usize::from(self.now.is_multiple_of(SECOND)),
+            false => usize::from(is_whole_second),
         };
         let mut found = BTreeSet::from([self.first]);
         for _ in 0..count {
@@ -158,9 +183,15 @@ impl Claims {
 }
 
 impl Claim {
-    fn announce_if_due(&mut self, address: Ipv4Addr, now: u64, pause: u64, actions: &mut Actions) {
+    fn announce_if_due(
+        &mut self,
+        address: Ipv4Addr,
+        now: u64,
+        (delay, pause): (u64, u64),
+        actions: &mut Actions,
+    ) {
         match self.contested {
-            Some(since) if now - since < CONTEST_DELAY && self.announcements > 0 => return,
+            Some(since) if now - since < delay && self.announcements > 0 => return,
             Some(_) => self.contested = None,
             None if self.announcements == 0 => {}
             None if now < self.next_announcement => return,
@@ -236,13 +267,51 @@ mod tests {
     }
 
     #[test]
+    fn flows_are_recomputed_once_if_an_address_does_not_leave_or_arrive() {
+        let recomputations = |claims: &mut Claims, standing: Standing, local: &[Ipv4Addr]| {
+            let ticks = (0..10 * SECOND).filter(|_| {
+                let actions = claims.tick(standing);
+                actions.probe.iter().filter(|it| local.contains(it)).for_each(|it| claims.confirm(*it));
+                actions.recompute
+            });
+            ticks.count()
+        };
+        let expecting = Standing { expects_address: true, ..STANDBY };
+        assert_eq!(recomputations(&mut serving(&[]), expecting, &[FLOATING]), 0);
+        assert_eq!(recomputations(&mut serving(&[]), expecting, &[]), 1);
+        for (local, expected) in [(&[FLOATING][..], 1), (&[], 0)] {
+            let mut claims = serving(&[FLOATING]);
+            claims.contest(FLOATING);
+            assert_eq!(recomputations(&mut claims, STANDBY, local), expected);
+        }
+    }
+
+    #[test]
     fn only_a_node_with_a_current_view_takes_an_address_back() {
         let local = [ROUTER, FLOATING];
         let mut claims = serving(&local);
         local.into_iter().for_each(|address| claims.contest(address));
         assert_eq!(run(&mut claims, NEW_CLAIM, CUT_OFF, &local), [Vec::<Ipv4Addr>::new(), Vec::new()]);
-        assert_eq!(run(&mut claims, SECOND, STANDBY, &local)[0], [FLOATING]);
-        assert_eq!(run(&mut claims, SECOND, Standing { has_lease: true, ..STANDBY }, &local)[0], [ROUTER]);
+        assert_eq!(run(&mut claims, SECOND, STANDBY, &local)[0], local);
+    }
+
+    #[test]
+    fn the_node_that_runs_ovn_takes_the_routers_address_back_before_a_standby() {
+        for (has_lease, expected) in [(true, vec![ROUTER]), (false, Vec::new())] {
+            let mut claims = serving(&[ROUTER]);
+            claims.contest(ROUTER);
+            assert_eq!(
+                run(&mut claims, 4 * SECOND, Standing { has_lease, ..STANDBY }, &[ROUTER])[0],
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn an_address_is_found_soon_after_a_new_switch_has_its_flows() {
+        let mut claims = Claims::new(ROUTER, LAST, []);
+        run(&mut claims, 20 * SECOND, STANDBY, &[]);
+        assert_eq!(run(&mut claims, 3 * SECOND, STANDBY, &[FLOATING])[0], [FLOATING]);
     }
 
     #[test]

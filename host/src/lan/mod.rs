@@ -7,6 +7,7 @@
 
 mod arp;
 mod claims;
+mod connect;
 pub(crate) mod link;
 mod routes;
 mod shared;
@@ -17,7 +18,7 @@ use ipnet::{Ipv4Net, Ipv4Subnets};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::claims::Standing;
-pub use self::shared::{FLOATING_RANGE_OPTION, GATEWAY_MARKER};
+pub use self::shared::{FLOATING_RANGE_OPTION, GATEWAY_MARKER, TUNNEL_MARKER};
 use crate::error::{Context, Error, Result};
 use crate::firewall::UPLINK_CIDR;
 use crate::settings::is_plain_name;
@@ -183,9 +184,14 @@ impl Host {
 
     /// Needs the lock, and the firewall's rules for the LAN.
     pub(crate) async fn configure_lan(&self) -> Result<()> {
-        let has_whole_range = self.has_provider_bridge() && !self.shares_lan();
+        // Without the device, a node that shares the range keeps all of it, so that `kodiak connect` works.
+        let is_shared = self.shares_lan();
+        let has_whole_range = self.has_provider_bridge() && (!is_shared || self.is_on_lan() == Some(false));
         let Some(lan) = self.lan()?.filter(|_| has_whole_range) else { return Ok(()) };
-        let [inwards, outwards] = lan.commands();
+        let [inwards, mut outwards] = lan.commands();
+        if is_shared {
+            outwards.clear();
+        }
         let namespace = self.namespace()?;
         // The routes show whether the device is up, and whether the switch has recreated its bridge.
         let state = || {

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::Ipv4Net;
 
 use super::arp::{self, Link};
 use super::claims::{Claims, TICK};
@@ -22,8 +22,10 @@ use crate::{EXTERNAL_GATEWAY, Host};
 pub const FLOATING_RANGE_OPTION: &str = "floating-ips:";
 /// The address of a router without networks on the provider network. It responds on the gateway of all routers.
 pub const GATEWAY_MARKER: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 82, 1), 30);
-/// OVN responds for a router's own address only to its subnet.
-const MARKER_NEIGHBOUR: Ipv4Addr = Ipv4Addr::new(169, 254, 82, 2);
+/// The same for a router that always lists all gateways. It responds on the preferred one only while a tunnel to another works.
+pub const TUNNEL_MARKER: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 82, 9), 30);
+/// The active node counts as isolated after this many checks without a response from that router.
+const ISOLATION_CHECKS: u32 = 15;
 const OFFER_FILE: &str = "live/floating-ips";
 /// How often the settings, the devices and the routes are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,6 +38,8 @@ struct Session<'a> {
     inside: Link,
     outside: Link,
     claims: Claims,
+    /// The checks since [`TUNNEL_MARKER`] last responded.
+    silent_checks: u32,
     /// What the kernel serves, and the routing table that it then had.
     applied: (BTreeSet<Ipv4Addr>, String),
 }
@@ -64,11 +68,12 @@ impl Host {
         };
         let offer = format!("{FLOATING_RANGE_OPTION}{}-{}", lan.first_floating(), lan.last);
         let mut session = Session::open(self, lan).await?;
-        session.tick().await?;
+        session.apply().await?;
         self.offer_floating_ips(&offer).await?;
 
         while session.is_current()? {
             session.restore_routes().await?;
+            session.check_tunnels();
             let began = Instant::now();
             while began.elapsed() < CHECK_INTERVAL {
                 tokio::time::sleep(TICK).await;
@@ -99,6 +104,13 @@ impl Host {
         (self.is_on_lan() == Some(false)).then_some(lan.interface)
     }
 
+    /// Whether this node carries the routers alone, because its tunnels reach no other node.
+    pub fn routes_alone(&self) -> bool {
+        let serves =
+            |lan: Lan| self.served_addresses().is_ok_and(|served| served.contains(&lan.first.into()));
+        self.is_isolated() && self.lan().ok().flatten().is_some_and(serves)
+    }
+
     pub(crate) fn offered_floating_ips(&self) -> Option<String> {
         self.folder().read(OFFER_FILE).ok().flatten().filter(|offer| !offer.is_empty())
     }
@@ -106,19 +118,6 @@ impl Host {
     /// The addresses of the range that this node serves. Any process can call it.
     pub(super) fn served_addresses(&self) -> Result<Vec<Ipv4Net>> {
         Ok(routes::inward(&routes::table(&self.namespace()?)?))
-    }
-
-    pub(crate) fn is_in_lan_range(&self, address: SocketAddr) -> Result<bool> {
-        let range = self.lan()?.map(|lan| IpAddr::V4(lan.first_floating())..=IpAddr::V4(lan.last));
-        Ok(range.is_some_and(|range| range.contains(&address.ip())))
-    }
-
-    /// Whether this is a floating IP on the LAN that this node reaches as any other computer does.
-    pub(crate) fn is_served_elsewhere(&self, address: SocketAddr) -> Result<bool> {
-        let is_here = |prefix: &Ipv4Net| IpNet::V4(*prefix).contains(&address.ip());
-        Ok(self.shares_lan()
-            && self.is_in_lan_range(address)?
-            && !self.served_addresses()?.iter().any(is_here))
     }
 }
 
@@ -129,10 +128,22 @@ impl<'a> Session<'a> {
         let outside = Link::open(&namespace, DEVICE, lan.mac()).await?;
 
         let table = routes::table(&namespace)?;
-        let routed = routes::inward(&table).into_iter().filter(|prefix| prefix.prefix_len() == 32);
+        // Routes from before the device was attached cover the whole range.
+        let was_attached = table.lines().any(|route| route.split_whitespace().next() == Some(DEVICE));
+        let routed =
+            routes::inward(&table).into_iter().filter(|prefix| was_attached && prefix.prefix_len() == 32);
         let adopted = routed.map(|prefix| prefix.addr()).chain(host.holds_ovn_lease().then_some(lan.first));
         let claims = Claims::new(lan.first, lan.last, adopted);
-        Ok(Session { host, lan, namespace, inside, outside, claims, applied: Default::default() })
+        Ok(Session {
+            host,
+            lan,
+            namespace,
+            inside,
+            outside,
+            claims,
+            silent_checks: 0,
+            applied: Default::default(),
+        })
     }
 
     fn is_current(&self) -> Result<bool> {
@@ -160,11 +171,38 @@ impl<'a> Session<'a> {
         }
         for address in actions.probe {
             match address == self.lan.first {
-                true => self.inside.ask(MARKER_NEIGHBOUR, GATEWAY_MARKER.addr()),
+                true => self.probe_marker(GATEWAY_MARKER),
                 false => self.inside.ask(EXTERNAL_GATEWAY, address),
             }
         }
+        if actions.recompute {
+            // A busy controller must not hold up the probes.
+            let host = self.host.clone();
+            tokio::spawn(async move {
+                if let Err(error) = host.command_controller("recompute").await {
+                    tracing::warn!(%error, "failed to make ovn-controller recompute its flows");
+                }
+            });
+        }
         Ok(())
+    }
+
+    fn probe_marker(&self, marker: Ipv4Net) {
+        // OVN responds for a router's own address only to its subnet.
+        self.inside.ask(Ipv4Addr::from_bits(marker.addr().to_bits() + 1), marker.addr());
+    }
+
+    /// Finds out whether no node can be the gateway, because no tunnel between them works.
+    fn check_tunnels(&mut self) {
+        if self.host.drives_routers() && !self.host.hears_other_gateway() {
+            self.probe_marker(TUNNEL_MARKER);
+            self.silent_checks = self.silent_checks.saturating_add(1);
+        } else {
+            self.silent_checks = 0;
+        }
+        if self.silent_checks > ISOLATION_CHECKS {
+            self.host.note_isolation();
+        }
     }
 
     fn listen(&mut self) {
@@ -173,6 +211,8 @@ impl<'a> Session<'a> {
         {
             if packet.sender == GATEWAY_MARKER.addr() {
                 self.claims.confirm(self.lan.first);
+            } else if packet.sender == TUNNEL_MARKER.addr() {
+                self.silent_checks = 0;
             } else if packet.sender != self.lan.first {
                 self.claims.confirm(packet.sender);
             }

@@ -7,7 +7,6 @@
 
 mod leases;
 mod link;
-mod rule_changes;
 mod underlay;
 
 use std::convert::Infallible;
@@ -18,7 +17,6 @@ use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
 pub use self::leases::LEASE_OPTION;
-pub use self::rule_changes::RuleChanges;
 use crate::error::{Context, Error, Result};
 use crate::lan::link as machine;
 use crate::settings::is_plain_name;

@@ -64,14 +64,22 @@ pub async fn release(db: &mut Connection, name: &str, holder: &str) -> Result<()
 
 const MEMBER_LEASE: &str = "gateway member ";
 
-/// Records that a chassis belongs to a control node. A joined host cannot write this.
-pub async fn join_gateway_members(db: &mut Connection, chassis: &str, duration: Duration) -> Result<()> {
-    lease(db, &format!("{MEMBER_LEASE}{chassis}"), chassis, duration).await.map(drop)
+/// Records that the chassis with this name and tunnel address belongs to a control node. A joined host cannot write this.
+pub async fn join_gateway_members(
+    db: &mut Connection,
+    chassis: &str,
+    address: &str,
+    duration: Duration,
+) -> Result<()> {
+    let member = format!("{chassis} {address}");
+    lease(db, &format!("{MEMBER_LEASE}{member}"), &member, duration).await.map(drop)
 }
 
-/// The chassis of the control nodes that can be gateways of the built-in provider network.
-pub async fn gateway_members(db: &mut Connection) -> Result<Vec<String>> {
+/// The names and tunnel addresses of the chassis that can be gateways of the built-in provider network.
+pub async fn gateway_members(db: &mut Connection) -> Result<Vec<(String, String)>> {
     let sql = "SELECT holder FROM network_leases WHERE name LIKE $1 AND expires_at > $2";
     let found = rows(db, sql, values![format!("{MEMBER_LEASE}%"), Timestamp::now()]).await?;
-    Ok(found.iter().map(|row| row.get("holder")).collect::<Result<_, _>>()?)
+    let holders: Vec<String> = found.iter().map(|row| row.get("holder")).collect::<Result<_, _>>()?;
+    let members = holders.iter().filter_map(|holder| holder.rsplit_once(' '));
+    Ok(members.map(|(chassis, address)| (chassis.to_owned(), address.to_owned())).collect())
 }

@@ -23,8 +23,9 @@ const GRACE_ROUNDS: u32 = 4;
 const GRACE_ROUNDS_WHILE_ALIVE: u32 = 40;
 /// A standby waits this many further rounds if another one has become the gateway, so that the routers move only once.
 const GRACE_ROUNDS_FOR_GATEWAY: u32 = 2;
-const MEMBERSHIP_DURATION: Duration = Duration::from_secs(3600);
-const MEMBERSHIP_RENEWAL: Duration = Duration::from_secs(60);
+/// It outlasts any outage, because a node whose Kodiak is stopped still serves its floating IPs.
+const MEMBERSHIP_DURATION: Duration = Duration::from_hours(90 * 24);
+const MEMBERSHIP_RENEWAL: Duration = Duration::from_hours(1);
 
 /// Tells whether a node is known to run, without asking the database.
 type IsAlive = Box<dyn Fn(&str) -> bool + Send + Sync>;
@@ -100,8 +101,11 @@ impl Networks {
     }
 
     async fn renew_membership(&self) -> Result<()> {
+        let Some(address) = self.host.settings().tunnel_address.map(|it| it.to_string()) else {
+            return Ok(());
+        };
         let mut db = self.db.write().await?;
-        backend::join_gateway_members(&mut db, self.host.chassis(), MEMBERSHIP_DURATION).await?;
+        backend::join_gateway_members(&mut db, self.host.chassis(), &address, MEMBERSHIP_DURATION).await?;
         Ok(db.commit().await?)
     }
 

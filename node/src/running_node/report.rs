@@ -68,6 +68,11 @@ impl RunningNode {
         findings.extend(control_plane.map(|it| Code::CONTROL_PLANE_DOWN.finding(it)));
         findings.extend(full_folder.map(|it| Code::DATA_DIRECTORY_FULL.finding(it)));
         findings.extend(self.lan_problem().map(|it| Code::LAN_DISCONNECTED.finding(it)));
+        if self.host.lock().as_ref().is_some_and(kodiak_host::Host::routes_alone) {
+            findings.push(Code::STANDBY_UNREADY.finding(
+                "its tunnels reach no other node, so servers there have no routers. Allow UDP port 6081 between the nodes",
+            ));
+        }
         findings.extend(stalled);
         findings.extend(compactions);
         findings.extend(self.losses.problems().into_iter().map(|it| Code::RECORDS_LOST.finding(it)));

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use kodiak_host::{Host, RuleChanges, Trunk};
+use kodiak_host::{Host, KernelEvents, Trunk};
 use kodiak_node::process;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -25,8 +25,7 @@ pub async fn serve(host: &Host, interface: &str) -> Result<()> {
     process::log();
     tracing::info!(interface, "keeping the LAN connected while servers run");
     let mut helper = Helper { host, interface, trunk: None, applied: String::new(), underlay: None };
-    // Without the events, every round is a full check.
-    let rule_changes = RuleChanges::subscribe().ok();
+    let rule_changes = KernelEvents::nftables();
     let mut last = None;
     loop {
         let (fingerprint, started) = (host.lan_fingerprint(interface), Instant::now());
@@ -40,10 +39,7 @@ pub async fn serve(host: &Host, interface: &str) -> Result<()> {
         last = problem;
 
         let due = Instant::now() + (started.elapsed() * IDLE_FACTOR).min(MAX_IDLE);
-        let is_unchanged = || {
-            rule_changes.as_ref().is_some_and(|changes| !changes.take())
-                && host.lan_fingerprint(interface) == fingerprint
-        };
+        let is_unchanged = || !rule_changes.take() && host.lan_fingerprint(interface) == fingerprint;
         tokio::time::sleep(INTERVAL).await;
         while is_unchanged() && last.is_none() && Instant::now() < due {
             tokio::time::sleep(INTERVAL).await;

@@ -42,7 +42,11 @@ pub async fn read(host: &Host, db: &Database) -> io::Result<Vec<Chassis>> {
     if host.has_ovn_failover() {
         let members = async { store::backend::gateway_members(&mut *db.read().await?).await };
         let members = members.await.map_err(io::Error::other)?;
-        for chassis in all.iter_mut().filter(|chassis| members.contains(&chassis.name)) {
+        // A joined host may get the name of a former node, but not its traffic.
+        let is_member = |chassis: &Chassis| {
+            members.contains(&(chassis.name.clone(), chassis.tunnel_address.clone().unwrap_or_default()))
+        };
+        for chassis in all.iter_mut().filter(|chassis| is_member(chassis)) {
             chassis.is_member = true;
             // A standby's provider network is not connected to the active node's, so guests cannot be plugged into it.
             if chassis.name != host.chassis() {

@@ -11,9 +11,9 @@ use crate::model::Ip;
 
 /// OVN monitors each pair of a router's gateways, so Neutron has the same limit.
 const MAX_GATEWAYS: usize = 5;
-/// A chassis that has lost all other gateways takes itself for cut off, and stops routing. A single backup would therefore
-/// stop the preferred gateway by failing.
-const MIN_BACKUPS: usize = 2;
+/// A chassis that has lost all other gateways takes itself for cut off, and stops routing. Of two, either would therefore
+/// stop the other by failing.
+const MIN_CANDIDATES: usize = 3;
 
 /// The chassis that offer to be gateways.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,8 +29,10 @@ pub struct Gateways {
 /// The control nodes, each of which has a provider network of its own.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Members {
-    /// The chassis that take the routers over, the preferred one last.
-    backups: Vec<String>,
+    /// The chassis that can carry the routers, the preferred one last.
+    candidates: Vec<String>,
+    /// Whether the active node reaches no other node through a tunnel. It is then the only gateway.
+    is_isolated: bool,
     /// The floating IPs that each host can serve.
     ranges: BTreeMap<String, RangeInclusive<Ipv4Addr>>,
 }
@@ -42,22 +44,27 @@ impl Gateways {
         Gateways { built_in: built_in.map(Into::into), members: None, offers: offers.collect() }
     }
 
-    /// Lets the control nodes share the work of the built-in provider network. A live chassis has applied `sequence`.
-    pub fn with_members(self, chassis: &[Chassis], sequence: i64) -> Gateways {
-        let members = || chassis.iter().filter(|it| it.is_member && it.is_gateway);
-        let mut backups: Vec<&Chassis> =
-            members().filter(|it| self.built_in.as_ref() != Some(&it.name)).collect();
-        // A dead backup stays, because the routers pause while OVN begins to monitor a new set of chassis.
-        if backups.len() < MIN_BACKUPS || backups.iter().all(|it| it.sequence < sequence) {
-            backups.clear();
-        }
-        let backups = backups.iter().take(MAX_GATEWAYS - 1).rev().map(|it| it.name.clone()).collect();
-        let ranges = members().filter_map(|it| Some((it.host.clone(), it.floating_range.clone()?))).collect();
-        Gateways { members: Some(Members { backups, ranges }), ..self }
+    /// Lets the control nodes share the work of the built-in provider network.
+    pub fn with_members(self, chassis: &[Chassis], is_isolated: bool) -> Gateways {
+        let own = self.built_in.clone().unwrap_or_default();
+        let mut members: Vec<&Chassis> = chassis.iter().filter(|it| it.is_member && it.is_gateway).collect();
+        let ranges: BTreeMap<_, _> =
+            members.iter().filter_map(|it| Some((it.host.clone(), it.floating_range.clone()?))).collect();
+
+        // A dead node stays, because the routers pause while OVN begins to monitor a new set of chassis.
+        members.sort_by_key(|it| (it.floating_range.is_none(), it.name != own, &it.name));
+        members.truncate(MAX_GATEWAYS);
+        // Only a node on the LAN can find out that it is isolated.
+        let candidates = match members.len() < MIN_CANDIDATES || ranges.is_empty() {
+            true => vec![own],
+            false => members.iter().rev().map(|it| it.name.clone()).collect(),
+        };
+        Gateways { members: Some(Members { candidates, is_isolated, ranges }), ..self }
     }
 
-    pub fn has_members(&self) -> bool {
-        self.members.is_some()
+    /// The chassis that could carry the routers of the built-in provider network. There are none without failover.
+    pub fn candidates(&self) -> Vec<&str> {
+        self.members.iter().flat_map(|members| &members.candidates).map(String::as_str).collect()
     }
 
     /// Whether a host serves this floating IP for a port that is bound to it. Otherwise the router's gateway does.
@@ -74,8 +81,8 @@ impl Gateways {
         if let Some(own) = &self.built_in
             && physical_network.is_none_or(|network| network == PHYSICAL_NETWORK)
         {
-            let backups = self.members.iter().flat_map(|members| &members.backups);
-            return backups.chain([own]).map(String::as_str).collect();
+            let has_backups = self.members.as_ref().is_some_and(|members| !members.is_isolated);
+            return if has_backups { self.candidates() } else { vec![own] };
         }
         let reaches = |networks: &BTreeSet<String>| physical_network.is_none_or(|it| networks.contains(it));
         let offers = self.offers.iter().filter(|(_, networks)| reaches(networks));
@@ -108,34 +115,41 @@ mod tests {
         assert_eq!(built_in.choose("port", Some("other")), ["c"]);
     }
 
-    fn member(name: &str, sequence: i64) -> Chassis {
+    fn member(name: &str) -> Chassis {
         let floating_range = Some(Ipv4Addr::new(10, 1, 0, 2)..=Ipv4Addr::new(10, 1, 0, 9));
-        Chassis {
-            host: name.into(),
-            is_member: true,
-            sequence,
-            floating_range,
-            ..chassis(name, true, "public")
-        }
+        Chassis { host: name.into(), is_member: true, floating_range, ..chassis(name, true, "public") }
     }
 
     fn shared(all: &[Chassis]) -> Gateways {
-        Gateways::new(all, Some("b")).with_members(all, 7)
+        Gateways::new(all, Some("b")).with_members(all, false)
     }
 
     #[test]
     fn backups_are_used_only_where_their_failure_cannot_stop_the_routers() {
+        let all = ["a", "b", "c"].map(member);
+        assert_eq!(shared(&all).choose("port", Some("public")), ["c", "a", "b"]);
+        assert_eq!(shared(&all[..2]).choose("port", Some("public")), ["b"]);
+
+        let isolated = Gateways::new(&all, Some("b")).with_members(&all, true);
+        assert_eq!(
+            (isolated.choose("port", Some("public")), isolated.candidates()),
+            (vec!["b"], vec!["c", "a", "b"])
+        );
+    }
+
+    #[test]
+    fn a_node_without_the_lan_is_the_last_choice() {
+        let off = |name| Chassis { floating_range: None, ..member(name) };
         let order = |all: &[Chassis]| shared(all).choose("port", Some("public")).concat();
-        assert_eq!(order(&[member("a", 7), member("b", 7), member("c", 7)]), "cab");
-        assert_eq!(order(&[member("a", 6), member("b", 7), member("c", 7)]), "cab");
-        assert_eq!(order(&[member("a", 6), member("b", 7), member("c", 6)]), "b");
-        assert_eq!(order(&[member("a", 7), member("b", 7)]), "b");
+        assert_eq!(order(&[off("a"), member("b"), member("c")]), "acb");
+        assert_eq!(order(&[member("a"), off("b"), member("c")]), "bca");
+        assert_eq!(order(&[off("a"), off("b"), off("c")]), "b");
     }
 
     #[test]
     fn a_joined_host_cannot_make_itself_a_gateway() {
-        let joined = Chassis { is_member: false, ..member("0", 7) };
-        let gateways = shared(&[joined, member("a", 7), member("b", 7), member("c", 7)]);
+        let joined = Chassis { is_member: false, ..member("0") };
+        let gateways = shared(&[joined, member("a"), member("b"), member("c")]);
         assert_eq!(gateways.choose("port", Some("public")), ["c", "a", "b"]);
         let serves = |host, last: u8| gateways.is_served_by(host, Ip([10, 1, 0, last].into()));
         assert_eq!((serves("a", 9), serves("a", 10), serves("0", 9)), (true, false, false));

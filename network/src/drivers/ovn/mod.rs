@@ -51,13 +51,13 @@ pub async fn connect(service: &Networks) -> Result<Box<dyn Mechanism>> {
     }
     // Without the chassis, the first comparison would take the gateways from all routers.
     let chassis = chassis::read(&host, &service.db).await.map_err(Error::internal)?;
-    let gateways = choose_gateways(&host, &chassis, 0);
+    let gateways = choose_gateways(&host, &chassis);
     // After a failover, the probes must not count from below what a dead chassis has reported.
     let floor = chassis.iter().map(|it| it.sequence).max().unwrap_or(0).min(u32::MAX.into());
     let mut client = Client::connect(&host, Schema::Northbound).await.map_err(Error::internal)?;
     client.monitor_ports().await.map_err(Error::internal)?;
     let now = Instant::now();
-    let watch = Watch { next_read: now, next_probe: now, sequence: 0, previous: 0, floor, is_failing: false };
+    let watch = Watch { next_read: now, next_probe: now, sequence: 0, floor, is_failing: false };
     Ok(Box::new(Ovn {
         host,
         client,
@@ -69,9 +69,9 @@ pub async fn connect(service: &Networks) -> Result<Box<dyn Mechanism>> {
     }))
 }
 
-fn choose_gateways(host: &Host, chassis: &[Chassis], sequence: i64) -> Gateways {
+fn choose_gateways(host: &Host, chassis: &[Chassis]) -> Gateways {
     let gateways = Gateways::new(chassis, host.settings().ovn.is_none().then(|| host.chassis()));
-    if host.has_ovn_failover() { gateways.with_members(chassis, sequence) } else { gateways }
+    if host.has_ovn_failover() { gateways.with_members(chassis, host.is_isolated()) } else { gateways }
 }
 
 /// The state of the periodic look at the chassis.
@@ -80,8 +80,6 @@ struct Watch {
     next_probe: Instant,
     /// The `nb_cfg` of the last probe, which each live chassis copies.
     sequence: i64,
-    /// That of the probe before, which each live chassis has had time to copy.
-    previous: i64,
     floor: i64,
     is_failing: bool,
 }
@@ -108,7 +106,6 @@ impl Ovn {
             json!({"op": "select", "table": "NB_Global", "where": [], "columns": ["nb_cfg"]}),
         ];
         let results = Value::from(self.client.transact(operations).await.map_err(Error::internal)?);
-        self.watch.previous = self.watch.sequence;
         self.watch.sequence = results[2]["rows"][0]["nb_cfg"].as_i64().unwrap_or_default();
         self.watch.next_probe = Instant::now() + PROBE_INTERVAL;
         Ok(())
@@ -257,7 +254,7 @@ impl Mechanism for Ovn {
         }
         let Some(chassis) = self.observe(db).await else { return Ok(()) };
         self.leases.follow(db, chassis.iter().flat_map(|it| it.leases.clone()).collect()).await?;
-        let gateways = choose_gateways(&self.host, &chassis, self.watch.previous);
+        let gateways = choose_gateways(&self.host, &chassis);
         if gateways != self.gateways {
             self.gateways = gateways;
             let units = units::load(&mut *db.read().await?, None).await?;

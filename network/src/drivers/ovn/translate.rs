@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use kodiak_host::{
-    EXTERNAL_GATEWAY, GATEWAY_MARKER, METADATA_ADDRESS, METADATA_MAC, PHYSICAL_NETWORK, chassis_hostname,
-    metadata_port,
+    EXTERNAL_GATEWAY, GATEWAY_MARKER, METADATA_ADDRESS, METADATA_MAC, PHYSICAL_NETWORK, TUNNEL_MARKER,
+    chassis_hostname, metadata_port,
 };
 use serde_json::json;
 
@@ -22,8 +22,8 @@ use crate::model::{
 pub fn rows(unit: &Unit, gateways: &Gateways) -> Vec<Row> {
     match unit {
         Unit::Network(segment, records) => {
-            let marker = gateway_marker(&segment.network, gateways);
-            network(segment).into_iter().chain(dns(segment, records)).chain(marker).collect()
+            let markers = markers(&segment.network, gateways);
+            network(segment).into_iter().chain(dns(segment, records)).chain(markers).collect()
         }
         Unit::SecurityGroup(group, rules) => firewall::group(&group.id, rules),
         Unit::Router(resource, links) => router(resource, links),
@@ -164,7 +164,8 @@ fn router_port(port: &Port, segment: &Segment, context: &PortContext, gateways: 
     if port.device_owner == ROUTER_GATEWAY {
         // Announces floating IPs by gratuitous ARP.
         options.insert("nat-addresses", "router".into());
-        rows.extend(gateway_chassis(&port.id, id, &segment.network, gateways));
+        let chosen = gateways.choose(&port.id, segment.network.physical_network.as_deref());
+        rows.extend(gateway_chassis(&port.id, id, chosen));
     } else if let Some(advertised) = subnets(port, segment).find_map(|subnet| advertisements(subnet, segment))
     {
         inner = inner.map("ipv6_ra_configs", advertised);
@@ -174,36 +175,47 @@ fn router_port(port: &Port, segment: &Segment, context: &PortContext, gateways: 
     rows
 }
 
-fn gateway_chassis(port: &str, parent: RowId, network: &Network, gateways: &Gateways) -> Vec<Row> {
+fn gateway_chassis(port: &str, parent: RowId, chosen: Vec<&str>) -> Vec<Row> {
     let row = |(priority, chassis): (i64, &str)| {
         let row = Row::new(Table::GatewayChassis.derived(port, chassis)).with("chassis_name", chassis);
         row.with("name", format!("lrp-{port}-{chassis}")).with("priority", priority).under(parent)
     };
-    (1..).zip(gateways.choose(port, network.physical_network.as_deref())).map(row).collect()
+    (1..).zip(chosen).map(row).collect()
 }
 
-/// A router that only responds to ARP. That tells a control node, without any database, that it has become the gateway.
-fn gateway_marker(network: &Network, gateways: &Gateways) -> Vec<Row> {
-    const NAME: &str = "gateway-marker";
-    let is_built_in = network.network_type == NetworkType::Flat
-        && network.physical_network.as_deref() == Some(PHYSICAL_NETWORK);
-    if !is_built_in || !gateways.has_members() {
+/// Routers that only respond to ARP. They tell a control node the state of its own OVN, without any database.
+fn markers(network: &Network, gateways: &Gateways) -> Vec<Row> {
+    let physical = network.physical_network.as_deref();
+    let is_built_in = network.network_type == NetworkType::Flat && physical == Some(PHYSICAL_NETWORK);
+    if !is_built_in || gateways.candidates().is_empty() {
         return Vec::new();
     }
-    let router = Row::new(Table::Router.of(NAME)).with("name", NAME);
-    let inner = Row::new(Table::RouterPort.of(NAME))
-        .with("name", format!("lrp-{NAME}"))
-        .with("mac", "fa:16:3f:00:71:04")
-        .set("networks", [GATEWAY_MARKER.to_string()])
-        .under(router.id);
-    let outer = Row::new(Table::SwitchPort.of(NAME))
-        .with("name", NAME)
-        .with("type", "router")
-        .with("addresses", "router")
-        .map("options", [("router-port", format!("lrp-{NAME}"))].into())
-        .under(Table::Switch.of(&network.id));
-    let chassis = gateway_chassis(NAME, inner.id, network, gateways);
-    [router, inner, outer].into_iter().chain(chassis).collect()
+    let marker = |name: &str, mac: &str, address: String, chosen: Vec<&str>| {
+        let router = Row::new(Table::Router.of(name)).with("name", name);
+        let inner = Row::new(Table::RouterPort.of(name))
+            .with("name", format!("lrp-{name}"))
+            .with("mac", mac)
+            .set("networks", [address])
+            .under(router.id);
+        let outer = Row::new(Table::SwitchPort.of(name))
+            .with("name", name)
+            .with("type", "router")
+            .with("addresses", "router")
+            .map("options", [("router-port", format!("lrp-{name}"))].into())
+            .under(Table::Switch.of(&network.id));
+        let chassis = gateway_chassis(name, inner.id, chosen);
+        [vec![router, inner, outer], chassis].concat()
+    };
+    [
+        marker(
+            "gateway-marker",
+            "fa:16:3f:00:71:04",
+            GATEWAY_MARKER.to_string(),
+            gateways.choose("", physical),
+        ),
+        marker("tunnel-marker", "fa:16:3f:00:71:05", TUNNEL_MARKER.to_string(), gateways.candidates()),
+    ]
+    .concat()
 }
 
 /// Makes a router port reject large packets with an ICMP error. A gateway checks inbound packets for all the router's

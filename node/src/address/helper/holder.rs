@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use kodiak_host::KernelEvents;
 use tokio::time::Instant;
 
 use super::arp::Arp;
@@ -13,7 +14,7 @@ use crate::address::election::LEASE;
 
 /// How often the address is added and announced again. That also restores it after another program has removed it.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the machine's interfaces and routes are read.
+/// How often the machine's interfaces and routes are read, if they have changed.
 const INSPECT_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a failure is reported, so that another node wins the next election.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
@@ -22,6 +23,8 @@ const FAILURE_PAUSE: Duration = Duration::from_secs(10);
 pub struct Holder {
     held: Option<Held>,
     inspection: Option<Inspection>,
+    /// The changes since the last inspection began.
+    changes: Option<KernelEvents>,
 }
 
 /// The address while it is on an interface.
@@ -88,11 +91,14 @@ impl Holder {
     }
 
     async fn inspect(&mut self, ip: Ipv4Addr) -> Result<Interface, String> {
-        if let Some(last) =
-            self.inspection.as_ref().filter(|last| last.ip == ip && Instant::now() < last.expires)
-        {
+        let is_unchanged = || self.changes.as_ref().is_some_and(|changes| !changes.take());
+        let is_current =
+            |last: &Inspection| Instant::now() < last.expires || last.result.is_ok() && is_unchanged();
+        if let Some(last) = self.inspection.as_ref().filter(|last| last.ip == ip && is_current(last)) {
             return last.result.clone();
         }
+        // This future may be dropped, and the changes that it has taken must not be lost then.
+        (self.inspection, self.changes) = (None, Some(KernelEvents::routes()));
         let result = network::interface_for(ip).await.map_err(|error| format!("{error:#}"));
         self.inspection =
             Some(Inspection { ip, result: result.clone(), expires: Instant::now() + INSPECT_INTERVAL });
@@ -116,7 +122,7 @@ impl Holder {
         let held = self.held.insert(held);
         if Instant::now() >= held.renew_at {
             held.renew_at = Instant::now() + RENEW_INTERVAL;
-            network::add(ip, &held.interface).await?;
+            network::add(ip, &held.interface)?;
             // A full transmit queue is no reason to give the address up.
             if let Err(error) = held.arp.announce(ip) {
                 tracing::warn!(address = %ip, %error, "failed to announce the address");

@@ -6,6 +6,7 @@
 
 mod arp;
 mod holder;
+mod netlink;
 mod network;
 
 use std::convert::Infallible;

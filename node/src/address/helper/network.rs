@@ -117,13 +117,9 @@ fn choose(ip: Ipv4Addr, links: &[Link], routes: &[Route]) -> Result<Interface> {
 
 /// Adds the address, or restarts its lifetime. With a prefix of 32 it adds no route to the subnet, so the machine's
 /// outgoing connections never use it.
-pub async fn add(ip: Ipv4Addr, interface: &Interface) -> Result<()> {
-    let address = format!("{ip}/32");
-    let seconds = LIFETIME_SECONDS.to_string();
-    let name = &interface.name;
-    run(&["address", "replace", &address, "dev", name, "valid_lft", &seconds, "preferred_lft", &seconds])
-        .await?;
-    Ok(())
+pub fn add(ip: Ipv4Addr, interface: &Interface) -> Result<()> {
+    super::netlink::replace_address(ip, interface.index, LIFETIME_SECONDS)
+        .with_context(|| format!("its address helper cannot add {ip} to {}", interface.name))
 }
 
 pub async fn remove(ip: Ipv4Addr, interface: &Interface) -> Result<()> {
