@@ -14,7 +14,7 @@ TESTS = Path(__file__).parents[2] / "tests"
 sys.path[:0] = [str(TESTS), str(TESTS / "setup")]
 
 from failover.machine import Lan  # type: ignore[import-not-found]  # noqa: E402
-from guests import GuestCloud, Writer  # type: ignore[import-not-found]  # noqa: E402
+from guests import GuestCloud, Session, Writer  # type: ignore[import-not-found]  # noqa: E402
 from reboots import Traffic, reboot_in_turn  # type: ignore[import-not-found]  # noqa: E402
 
 TARGET_SECONDS = 3
@@ -30,7 +30,7 @@ def main() -> None:
 
     with tempfile.TemporaryDirectory(prefix="kodiak-bench.") as folder, Lan(Path(folder)) as lan:
         cloud = GuestCloud(lan, Path(folder))
-        with Traffic(cloud.client) as traffic, Writer(cloud) as writer:
+        with Traffic(cloud.client) as traffic, Session(cloud), Writer(cloud) as writer:
             reboot_in_turn(cloud.machines)
 
     print(f"Failed requests: {len(traffic.failures)}, target 0: {'MISSED' if traffic.failures else 'met'}")

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-import requests
+import requests  # type: ignore[import-untyped]
 
 #: Runs shell commands as root, in the folder that has `kodiak` and `stream.pl`, and returns their output.
 Shell = Callable[[str], str]
@@ -132,7 +132,7 @@ class TwoHosts:
         return self.shell("test ! -e control/host/live/datapath || echo yes") != ""
 
     def guest(self, machine: Machine, network: str, address: str) -> tuple[Endpoint, str]:
-        """Plugs a namespace into the switch in place of a guest's tap. Also returns its port, which has port security."""
+        """Plugs a namespace into the switch in place of a guest's tap. Also returns the ID of its port."""
         wanted = {"network_id": self.network(network), "fixed_ips": [{"ip_address": address}]}
         port = self.call("POST", "ports", {"port": wanted})["port"]
         mtu = self.call("GET", f"networks/{port['network_id']}")["network"]["mtu"]
