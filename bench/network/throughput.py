@@ -42,6 +42,8 @@ def this_machine(folder: Path) -> Iterator[Shell]:
 def emulated_server(folder: Path, image: Path) -> Iterator[Shell]:
     with contextlib.closing(Server(image, folder)) as server:
         wait_until("the server has booted", lambda: server.run("true"))
+        # Root's daemons have no capabilities over another user's private folder.
+        server.run("chmod 755 .")
         for name in "kodiak", STREAM.name:
             server.copy(folder / name)
         forwards = [f"-L{port}:127.0.0.1:{port}" for port in API_PORTS]
