@@ -222,7 +222,7 @@ remote-stores: dev-long ## Test imports, replication and checkpoints with Ceph R
 hypervisor: dev nextest ## Test the host's daemons and every hypervisor command with real guests
 	@scripts/packages $(CLOUD_PACKAGES) $(NETWORK_PACKAGES) libvirt-daemon-system mtools
 	@scripts/isolated scripts/ignored-tests 'binary(network_api) & test(linuxbridge::)'
-	@scripts/isolated scripts/ignored-tests 'package(kodiak-host)'
+	@scripts/isolated scripts/ignored-tests 'package(kodiak-host)' --test-threads 1
 	@image=$$(scripts/guest-image) && KODIAK_GUEST_IMAGE=$$image \
 		scripts/isolated scripts/ignored-tests 'package(kodiak-compute) & test(hypervisor::) - test(xen_keeps)'
 
