@@ -15,7 +15,7 @@ from typing import Any
 
 from failover.machine import DATA, NETWORK, Lan, Machine
 from framework import kodiak, run, wait_until
-from site_machines import ADDRESS, RANGE, Client, lines, new_machine, setup, wait_until_protected
+from site_machines import ADDRESS, RANGE, Client, add_bridge, lines, new_machine, setup, wait_until_protected
 
 #: Seconds for an emulated guest to boot, or to be recovered, on a busy machine.
 BOOT_TIMEOUT = 400
@@ -24,9 +24,11 @@ BOOT_TIMEOUT = 400
 class GuestCloud:
     """The first machine has the guest, its volume, the routers, the database's primary and the address."""
 
-    def __init__(self, lan: Lan, folder: Path, launch: Sequence[object] = ()) -> None:
-        """`launch` has further options for `kodiak launch`."""
+    def __init__(self, lan: Lan, folder: Path, launch: Sequence[object] = (), has_bridge: bool = False) -> None:
+        """`launch` has further options for `kodiak launch`. `has_bridge` puts the second machine's card in a bridge."""
         self.machines: list[Machine] = [new_machine(lan) for _ in range(3)]
+        if has_bridge:
+            add_bridge(self.machines[1])
         first, *others = self.machines
         printed = setup(first, "--hypervisor", "qemu", "--address", ADDRESS, "--lan", RANGE)
         self.client = Client(first, folder)

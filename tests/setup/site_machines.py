@@ -54,6 +54,15 @@ def new_machine(lan: Lan) -> Machine:
     return boot(lan.add_machine())
 
 
+def add_bridge(machine: Machine) -> None:
+    """Moves the machine's address to a Linux bridge, as a Proxmox host has it."""
+    script = f"""ip address flush dev eth0
+        ip link add br0 up type bridge
+        ip link set eth0 master br0
+        ip address add {machine.address}/24 dev br0"""
+    machine.run("sh", "-ec", script, user="root")
+
+
 def setup_command(machine: Machine, *arguments: object, wrapper: Sequence[str] = ()) -> list[str]:
     data = [] if "--data" in arguments else ["--data", DATA]
     return machine.command(*wrapper, KODIAK, "setup", *arguments, *data, user="root")

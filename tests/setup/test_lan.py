@@ -1,4 +1,4 @@
-"""A real guest directly on the LAN of three machines, each of which has one network card."""
+"""A real guest directly on the LAN of three machines, each with one network card. The second has a Linux bridge."""
 
 import socket
 import time
@@ -21,7 +21,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[GuestCloud]:
     (folder / "script").write_text("#!/bin/sh\necho configured >/note\n")
     with Lan(folder) as lan, office.dhcp_server(folder):
         try:
-            cloud = GuestCloud(lan, folder, ["--network", "lan", "--user-data", folder / "script"])
+            cloud = GuestCloud(lan, folder, ["--network", "lan", "--user-data", folder / "script"], has_bridge=True)
             wait_until("a login", lambda: cloud.ssh("echo yes"), retry_on=AssertionError)
             for ethertype in "IPv4", "IPv6":
                 rule = {"security_group_id": port(cloud)["security_groups"][0], "direction": "ingress"}
@@ -160,6 +160,41 @@ def test_a_vlan_is_tagged_and_kodiak_serves_its_range_to_guests_alone(cloud: Gue
 def test_the_guest_returns_after_a_firewall_has_flushed_all_rules(cloud: GuestCloud) -> None:
     host(cloud).run("nft", "flush", "ruleset", user="root")
     wait_until("the guest answers again", cloud.answers)
+
+
+def test_the_guest_uses_a_static_address_once_its_port_has_it(cloud: GuestCloud) -> None:
+    leased, static = cloud.address, f"{NETWORK}.50"
+    cloud.ssh(f"ip address add {static}/24 dev eth0")
+    assert "yes" not in cloud.ssh(f"if ping -c1 -W2 -I {static} {OFFICE} >/dev/null; then echo yes; fi")
+
+    change_port(cloud, fixed_ips=[{"ip_address": static}])
+    cloud.address = static
+    wait_until("the guest answers on the static address", cloud.answers)
+    assert cloud.kodiak("ssh", "-i", cloud.key, "root@web", "echo $SSH_CONNECTION").split()[2] == static
+
+    change_port(cloud, fixed_ips=[])
+    cloud.address = leased
+    office.acknowledge_lease(port(cloud)["mac_address"], leased, "255.255.255.255", office.EVERYONE)
+    wait_until("the guest answers on its lease again", cloud.answers)
+
+
+def test_the_scheduler_passes_over_a_machine_that_is_not_attached(cloud: GuestCloud) -> None:
+    first, second, third = cloud.machines
+
+    def has_spare_host() -> bool:
+        return bool(status(first)["may_fail"]["without_outage"]["nodes"])
+
+    for machine in second, third:
+        machine.kodiak("lan", "detach")
+    wait_until("status knows that the server has no other host", lambda: not has_spare_host(), 180, interval=2)
+
+    second.kodiak("lan", "attach", "br0")
+    wait_until("status knows the attachment", has_spare_host, 180, interval=2)
+    cloud.live_migrate("web")
+    assert host(cloud) == second
+    wait_until("the guest answers behind the bridge", cloud.answers)
+    assert pings(cloud, second.address)
+    third.kodiak("lan", "attach", "eth0")
 
 
 def test_a_connection_outlasts_a_migration_and_the_address_a_failover(cloud: GuestCloud) -> None:

@@ -307,6 +307,7 @@ impl Hypervisor {
             has_tpm: !inner.is_real() || ["swtpm", "swtpm_setup"].into_iter().all(is_installed),
             has_disk_options: true,
             reports_usage: true,
+            has_lan: inner.host.may_reach_lan(),
             ..resources
         })
     }

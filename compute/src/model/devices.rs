@@ -176,11 +176,14 @@ pub struct NicMapping {
     /// Set from the start of a detach, so that the guest's configuration omits the NIC.
     pub unplugged: bool,
     pub tag: Option<String>,
+    /// Only a host that is attached to the LAN can bind its port.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_on_lan: bool,
 }
 
 impl NicMapping {
     pub fn new(source: PortSource, tag: Option<String>) -> NicMapping {
-        NicMapping { id: DeviceId::random(), source, port: None, unplugged: false, tag }
+        NicMapping { id: DeviceId::random(), source, port: None, unplugged: false, tag, is_on_lan: false }
     }
 
     /// The port, if the guest should have it now.

@@ -300,6 +300,9 @@ pub struct Inventory {
     /// Whether it knows the request for its own usage. Releases up to 0.4.0 do not.
     #[serde(default)]
     pub reports_usage: bool,
+    /// Whether its guests can be directly on the LAN, as far as the host knows.
+    #[serde(default)]
+    pub has_lan: bool,
 }
 
 impl Inventory {

@@ -28,6 +28,7 @@ pub struct Request {
     pub capabilities: Vec<Capability>,
     pub hardware_version: u32,
     pub needs_tpm: bool,
+    pub needs_lan: bool,
     pub has_fixed_data_disks: bool,
     pub extra_specs: Metadata,
     pub same_hosts: Vec<String>,
@@ -111,6 +112,7 @@ const FILTERS: &[Filter] = &[
         passes: |want, it| want.hardware_version <= it.host.inventory.hardware_version,
     },
     Filter { name: "swtpm installed", passes: |want, it| !want.needs_tpm || it.host.inventory.has_tpm },
+    Filter { name: "attached to the LAN", passes: |want, it| !want.needs_lan || it.host.inventory.has_lan },
     Filter {
         name: "release with hw_fixed_disks",
         passes: |want, it| !want.has_fixed_data_disks || it.host.inventory.has_disk_options,
@@ -290,6 +292,18 @@ mod tests {
         let mut hosts = [host("old", 0), host("busy", 512)];
         hosts[1].host.inventory.has_disk_options = true;
         assert_eq!(chosen(&Request { has_fixed_data_disks: true, ..Request::default() }, &hosts), "busy");
+    }
+
+    #[test]
+    fn a_server_on_the_lan_needs_an_attached_host() {
+        let mut hosts = [host("detached", 0), host("busy", 512)];
+        hosts[1].host.inventory.has_lan = true;
+        let request = Request { needs_lan: true, ..Request::default() };
+        assert_eq!(chosen(&request, &hosts), "busy");
+        assert_eq!(
+            chosen(&request, &hosts[..1]),
+            "No valid host was found. The filter \"attached to the LAN\" removed detached."
+        );
     }
 
     #[test]

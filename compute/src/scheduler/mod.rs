@@ -86,7 +86,11 @@ pub type Choice = Result<Chosen, String>;
 async fn place(db: &mut Write, server: &Server) -> Result<Outcome> {
     let started = Instant::now();
     let request = Request { host: server.details.placement.host.clone(), ..request(db, server, None).await? };
-    let choice = search::best(db, &request).await?;
+    let mut choice = search::best(db, &request).await?;
+    // A host reports a new attachment only with its next heartbeat. If it has none, binding the port fails.
+    if choice.is_err() && request.needs_lan {
+        choice = search::best(db, &Request { needs_lan: false, ..request }).await?;
+    }
     metrics::histogram!("kodiak_compute_schedule_seconds").record(started.elapsed());
     Ok(choice.map(|Chosen { host, zone }| vec![Change::Placed { host, zone }]).map_err(Failure::new))
 }
@@ -132,6 +136,7 @@ fn own_needs(server: &Server) -> Request {
     Request {
         zone: server.details.placement.zone.clone(),
         capabilities: Vec::from_iter((!server.details.volumes.is_empty()).then_some(Capability::Volumes)),
+        needs_lan: server.details.nics.iter().any(|nic| nic.is_on_lan),
         ..sized(server)
     }
 }

@@ -126,6 +126,11 @@ impl Host {
         self.can_have_trunk() && matches!(self.trunk(), Ok(Some(_)))
     }
 
+    /// False if this host is known to lack the LAN. With other daemons, the operator's bridge mappings decide.
+    pub fn may_reach_lan(&self) -> bool {
+        self.offers_lan() || !self.can_have_trunk()
+    }
+
     /// Needs the lock.
     pub(crate) async fn configure_trunk_bridge(&self) -> Result<()> {
         let (port, mark) = (GENEVE_PORT.to_string(), RA_GUARD_DSCP.to_string());

@@ -169,7 +169,9 @@ pub async fn check(
         if !port.device_id.is_empty() {
             return Err(Error::Conflict(format!("Port {id} is still in use.")));
         }
-        return Ok(NicMapping::new(PortSource::Existing(id), tag));
+        let network = networks.get::<Network>(Acting::Service, &port.network_id).await?;
+        let is_on_lan = network.is_some_and(|network| network.is_lan);
+        return Ok(NicMapping { is_on_lan, ..NicMapping::new(PortSource::Existing(id), tag) });
     }
     let id = match nic.uuid {
         Some(id) => Some(id),
@@ -213,5 +215,5 @@ pub async fn check(
         security_groups: groups.into(),
         privileged: call.is_admin(),
     };
-    Ok(NicMapping::new(PortSource::New(new), tag))
+    Ok(NicMapping { is_on_lan: network.is_lan, ..NicMapping::new(PortSource::New(new), tag) })
 }
