@@ -91,6 +91,22 @@ def test_a_server_without_a_floating_ip_reaches_one_on_another_machine(cloud: Gu
     wait_until("the worker has reached web", worker.has_reached_web, BOOT_TIMEOUT)
 
 
+def test_a_larger_range_keeps_the_addresses_and_offers_new_ones(cloud: GuestCloud, worker: Worker) -> None:
+    with Session(cloud):
+        for machine in cloud.machines:
+            machine.kodiak("lan", "enable", "eth0", f"{ROUTERS}-{NETWORK}.219")
+    assert worker.next_source() == ROUTERS
+
+    [old] = cloud.network("GET", "/floatingips")["floatingips"]
+    cloud.address = f"{NETWORK}.215"
+    cloud.network("DELETE", f"/floatingips/{old['id']}")
+    wanted = {name: old[name] for name in ("floating_network_id", "port_id")}
+    cloud.network("POST", "/floatingips", json={"floatingip": {**wanted, "floating_ip_address": cloud.address}})
+    wait_until_served(cloud, cloud.address, cloud.machines[1])
+    wait_until("the guest answers", cloud.answers)
+    wait_until("the old address is free", lambda: not responders(cloud, old["floating_ip_address"]))
+
+
 def test_the_addresses_return_after_the_switches_have_crashed(cloud: GuestCloud, worker: Worker) -> None:
     for machine in cloud.machines:
         machine.signal(signal.SIGKILL, [machine.pid_in(DATA / "host/pids/ovs-vswitchd")])
@@ -105,7 +121,9 @@ def test_without_tunnels_the_active_node_routes_alone_and_says_so(cloud: GuestCl
     chain = "chain input { type filter hook input priority 0; udp dport 6081 drop; }"
     for machine in cloud.machines:
         machine.run("nft", f"table ip blocked {{ {chain}; }}", user="root")
+    began = time.monotonic()
     wait_until("the finding", lambda: "Allow UDP port 6081" in str(status(first)), interval=1)
+    print(f"The active node routes alone after {time.monotonic() - began:.0f} s")
     wait_until_served(cloud, ROUTERS, first)
     assert cloud.answers()
 
@@ -145,6 +163,7 @@ def test_a_dead_gateway_interrupts_only_snat_even_without_a_database(cloud: Gues
         assert worker.next_source() == ROUTERS
     print(writer.pauses, worker.longest_pause())
     assert responders(cloud, ROUTERS) == responders(cloud, cloud.address) == [second]
+    assert status(third)["routers"]["snat"] == "n2"
 
 
 def test_the_gateway_serves_the_floating_ips_of_a_machine_without_its_helper(cloud: GuestCloud) -> None:

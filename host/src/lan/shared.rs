@@ -106,9 +106,14 @@ impl Host {
 
     /// Whether this node carries the routers alone, because its tunnels reach no other node.
     pub fn routes_alone(&self) -> bool {
+        self.is_isolated() && self.carries_snat()
+    }
+
+    /// Whether this node with failover serves the routers' address on the LAN.
+    pub fn carries_snat(&self) -> bool {
         let serves =
             |lan: Lan| self.served_addresses().is_ok_and(|served| served.contains(&lan.first.into()));
-        self.is_isolated() && self.lan().ok().flatten().is_some_and(serves)
+        self.has_ovn_failover() && self.lan().ok().flatten().is_some_and(serves)
     }
 
     pub(crate) fn offered_floating_ips(&self) -> Option<String> {

@@ -63,23 +63,32 @@ pub async fn release(db: &mut Connection, name: &str, holder: &str) -> Result<()
 }
 
 const MEMBER_LEASE: &str = "gateway member ";
+/// It outlasts any outage, because a node whose Kodiak is stopped still serves its floating IPs.
+const MEMBERSHIP_DURATION: Duration = Duration::from_hours(90 * 24);
 
-/// Records that the chassis with this name and tunnel address belongs to a control node. A joined host cannot write this.
-pub async fn join_gateway_members(
-    db: &mut Connection,
-    chassis: &str,
-    address: &str,
-    duration: Duration,
-) -> Result<()> {
-    let member = format!("{chassis} {address}");
-    lease(db, &format!("{MEMBER_LEASE}{member}"), &member, duration).await.map(drop)
+/// A control node whose chassis can be a gateway of the built-in provider network.
+pub struct GatewayMember {
+    pub chassis: String,
+    pub tunnel_address: String,
+    /// When its Kodiak last renewed the membership.
+    pub seen_at: Timestamp,
 }
 
-/// The names and tunnel addresses of the chassis that can be gateways of the built-in provider network.
-pub async fn gateway_members(db: &mut Connection) -> Result<Vec<(String, String)>> {
-    let sql = "SELECT holder FROM network_leases WHERE name LIKE $1 AND expires_at > $2";
-    let found = rows(db, sql, values![format!("{MEMBER_LEASE}%"), Timestamp::now()]).await?;
-    let holders: Vec<String> = found.iter().map(|row| row.get("holder")).collect::<Result<_, _>>()?;
-    let members = holders.iter().filter_map(|holder| holder.rsplit_once(' '));
-    Ok(members.map(|(chassis, address)| (chassis.to_owned(), address.to_owned())).collect())
+/// Records that the chassis with this name and tunnel address belongs to a control node. A joined host cannot write this.
+pub async fn join_gateway_members(db: &mut Connection, chassis: &str, address: &str) -> Result<()> {
+    let member = format!("{chassis} {address}");
+    lease(db, &format!("{MEMBER_LEASE}{member}"), &member, MEMBERSHIP_DURATION).await.map(drop)
+}
+
+pub async fn gateway_members(db: &mut Connection) -> Result<Vec<GatewayMember>> {
+    let sql = "SELECT holder, expires_at FROM network_leases WHERE name LIKE $1 AND expires_at > $2";
+    let mut members = Vec::new();
+    for row in rows(db, sql, values![format!("{MEMBER_LEASE}%"), Timestamp::now()]).await? {
+        let holder: String = row.get("holder")?;
+        let seen_at = row.get::<Timestamp>("expires_at")?.before(MEMBERSHIP_DURATION);
+        if let Some((chassis, address)) = holder.rsplit_once(' ') {
+            members.push(GatewayMember { chassis: chassis.into(), tunnel_address: address.into(), seen_at });
+        }
+    }
+    Ok(members)
 }

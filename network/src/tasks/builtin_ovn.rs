@@ -23,9 +23,6 @@ const GRACE_ROUNDS: u32 = 4;
 const GRACE_ROUNDS_WHILE_ALIVE: u32 = 40;
 /// A standby waits this many further rounds if another one has become the gateway, so that the routers move only once.
 const GRACE_ROUNDS_FOR_GATEWAY: u32 = 2;
-/// It outlasts any outage, because a node whose Kodiak is stopped still serves its floating IPs.
-const MEMBERSHIP_DURATION: Duration = Duration::from_hours(90 * 24);
-const MEMBERSHIP_RENEWAL: Duration = Duration::from_hours(1);
 
 /// Tells whether a node is known to run, without asking the database.
 type IsAlive = Box<dyn Fn(&str) -> bool + Send + Sync>;
@@ -96,7 +93,7 @@ impl Networks {
         let elect = || async { self.elect(&node, &is_alive, &mut *expired_rounds.lock().await).await };
         tokio::join!(
             heartbeat::every("elect the built-in OVN", FAILOVER_RENEWAL, stop.clone(), elect),
-            heartbeat::every("register as a gateway", MEMBERSHIP_RENEWAL, stop, || self.renew_membership()),
+            heartbeat::every("register as a gateway", heartbeat::INTERVAL, stop, || self.renew_membership()),
         );
     }
 
@@ -105,7 +102,7 @@ impl Networks {
             return Ok(());
         };
         let mut db = self.db.write().await?;
-        backend::join_gateway_members(&mut db, self.host.chassis(), &address, MEMBERSHIP_DURATION).await?;
+        backend::join_gateway_members(&mut db, self.host.chassis(), &address).await?;
         Ok(db.commit().await?)
     }
 

@@ -39,6 +39,8 @@ pub struct RouterState {
     pub is_active: bool,
     /// It has just become active, and its OVN does not drive the routers yet.
     pub is_rebuilding: bool,
+    /// It serves the routers' address on the LAN. That need not be the active node.
+    pub carries_snat: bool,
     /// The range of `kodiak lan enable`, as FIRST-LAST.
     pub lan: Option<String>,
     /// Why this node could not take over now, as a clause without a full stop.

@@ -124,6 +124,7 @@ impl RunningNode {
             is_rebuilding: running
                 .as_ref()
                 .is_some_and(|host| host.holds_ovn_lease() && !host.drives_routers()),
+            carries_snat: running.as_ref().is_some_and(kodiak_host::Host::carries_snat),
             is_active: running.is_some_and(|host| host.holds_ovn_lease()),
             obstacle: obstacle.map(str::to_owned),
         })

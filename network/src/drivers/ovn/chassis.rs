@@ -27,6 +27,8 @@ pub struct Chassis {
     pub is_gateway: bool,
     /// Whether the database, and not only the chassis itself, says that it belongs to a control node with failover.
     pub is_member: bool,
+    /// Whether it is a member whose Kodiak is not running. Its switch would route, but nothing would tell the LAN.
+    pub is_stopped: bool,
     /// The floating IPs that it offers to serve.
     pub floating_range: Option<RangeInclusive<Ipv4Addr>>,
     pub tunnel_address: Option<String>,
@@ -43,11 +45,14 @@ pub async fn read(host: &Host, db: &Database) -> io::Result<Vec<Chassis>> {
         let members = async { store::backend::gateway_members(&mut *db.read().await?).await };
         let members = members.await.map_err(io::Error::other)?;
         // A joined host may get the name of a former node, but not its traffic.
-        let is_member = |chassis: &Chassis| {
-            members.contains(&(chassis.name.clone(), chassis.tunnel_address.clone().unwrap_or_default()))
+        let find_member = |chassis: &Chassis| {
+            let address = chassis.tunnel_address.as_deref()?;
+            members.iter().find(|it| it.chassis == chassis.name && it.tunnel_address == address)
         };
-        for chassis in all.iter_mut().filter(|chassis| is_member(chassis)) {
+        for chassis in &mut all {
+            let Some(member) = find_member(chassis) else { continue };
             chassis.is_member = true;
+            chassis.is_stopped = !heartbeat::is_up(member.seen_at);
             // A standby's provider network is not connected to the active node's, so guests cannot be plugged into it.
             if chassis.name != host.chassis() {
                 chassis.bridge_mappings.remove(PHYSICAL_NETWORK);
@@ -89,6 +94,7 @@ async fn read_southbound(host: &Host) -> io::Result<Vec<Chassis>> {
         Chassis {
             name: name.to_owned(),
             is_member: false,
+            is_stopped: false,
             floating_range: option("ovn-cms-options").find_map(range),
             host: host.to_owned(),
             leases: option("ovn-cms-options").filter_map(lease).collect(),

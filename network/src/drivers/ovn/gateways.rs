@@ -52,7 +52,7 @@ impl Gateways {
             members.iter().filter_map(|it| Some((it.host.clone(), it.floating_range.clone()?))).collect();
 
         // A dead node stays, because the routers pause while OVN begins to monitor a new set of chassis.
-        members.sort_by_key(|it| (it.floating_range.is_none(), it.name != own, &it.name));
+        members.sort_by_key(|it| (it.floating_range.is_none(), it.name != own, it.is_stopped, &it.name));
         members.truncate(MAX_GATEWAYS);
         // Only a node on the LAN can find out that it is isolated.
         let candidates = match members.len() < MIN_CANDIDATES || ranges.is_empty() {
@@ -144,6 +144,15 @@ mod tests {
         assert_eq!(order(&[off("a"), member("b"), member("c")]), "acb");
         assert_eq!(order(&[member("a"), off("b"), member("c")]), "bca");
         assert_eq!(order(&[off("a"), off("b"), off("c")]), "b");
+    }
+
+    #[test]
+    fn a_node_whose_kodiak_is_stopped_is_the_last_backup() {
+        let stopped = |name| Chassis { is_stopped: true, ..member(name) };
+        let order = |all: &[Chassis]| shared(all).choose("port", Some("public")).concat();
+        assert_eq!(order(&[stopped("a"), member("b"), member("c")]), "acb");
+        // After an outage of the database, no membership is recent.
+        assert_eq!(order(&[member("a"), stopped("b"), stopped("c")]), "cab");
     }
 
     #[test]

@@ -11,6 +11,9 @@ use crate::text::printable;
 pub(super) struct Roles {
     pub active: Option<String>,
     pub standbys: Vec<String>,
+    /// The node that carries the routers' SNAT traffic to the LAN.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snat: Option<String>,
 }
 
 /// What one node says.
@@ -48,7 +51,13 @@ pub(super) fn routers(reports: &Reports<'_>) -> Option<Part<Roles>> {
         "Set cluster.ovn_failover on several nodes"
     };
     let subject = Subject { name: "the routers and floating IPs".into(), down: Code::ROUTERS_DOWN, cure };
-    assess(&subject, &Vec::from_iter(candidates))
+    let mut part = assess(&subject, &Vec::from_iter(candidates))?;
+
+    part.roles.snat = states().find(|(_, state)| state.carries_snat).map(|(node, _)| node.to_owned());
+    if let Some(node) = part.roles.snat.as_ref().filter(|_| part.roles.snat != part.roles.active) {
+        part.verdict.line += &format!(", SNAT on {node}");
+    }
+    Some(part)
 }
 
 pub(super) fn address(reports: &Reports<'_>) -> Option<Part<Roles>> {
@@ -101,5 +110,5 @@ fn assess(Subject { name, down, cure }: &Subject, candidates: &[Candidate<'_>]) 
             );
         }
     }
-    Some(Part { roles: Roles { active, standbys }, verdict })
+    Some(Part { roles: Roles { active, standbys, snat: None }, verdict })
 }

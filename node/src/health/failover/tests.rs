@@ -118,13 +118,7 @@ fn routers_need_the_lan_that_another_node_has() {
     let routers = |is_active, has_lan: bool| {
         let lan = has_lan.then(|| "10.0.0.200-10.0.0.209".to_owned());
         Report {
-            routers: Some(RouterState {
-                has_failover: true,
-                is_active,
-                is_rebuilding: false,
-                lan,
-                obstacle: None,
-            }),
+            routers: Some(RouterState { has_failover: true, is_active, lan, ..RouterState::default() }),
             ..Report::default()
         }
     };
@@ -136,4 +130,22 @@ fn routers_need_the_lan_that_another_node_has() {
         &[],
         0,
     );
+}
+
+#[test]
+fn the_routers_line_names_the_gateway_unless_it_is_the_active_node() {
+    let line = |gateway: &str| {
+        let report = |node: &str| {
+            let state = RouterState {
+                is_active: node == "n1",
+                carries_snat: node == gateway,
+                ..RouterState::default()
+            };
+            Report { routers: Some(state), ..Report::default() }
+        };
+        let [first, second] = ["n1", "n2"].map(report);
+        Failover::of_reports(&[("n1", &first), ("n2", &second)].into()).lines().next().unwrap().1
+    };
+    assert_eq!(line("n1"), "on n1, standby on n2");
+    assert_eq!(line("n2"), "on n1, standby on n2, SNAT on n2");
 }
