@@ -17,6 +17,7 @@ def test_the_form_shows_what_changes_and_then_imports(cloud, ui, user, tmp_path)
     flavor = cloud.admin.post("compute", "/flavors", flavor=flavor)["flavor"]["id"]
     cloud.admin.post("compute", f"/flavors/{flavor}/action", addTenantAccess={"tenant": user.project_id})
     ovf = descriptor(("a.vmdk", "b.img"), hardware=VMWARE_UEFI + item(9, 23, ElementName=html.escape(MARKUP)))
+    ovf = ovf.replace("<rasd:Connection>", "<rasd:Address>00:50:56:00:00:01</rasd:Address><rasd:Connection>")
     file = tmp_path / "wiki.ova"
     file.write_bytes(pack({"vm.ovf": ovf, "a.vmdk": convert(labelled("first")), "b.img": bytes(6 << 20)}))
 
@@ -25,14 +26,16 @@ def test_the_form_shows_what_changes_and_then_imports(cloud, ui, user, tmp_path)
     expect(ui.dialog.get_by_label("New server")).to_contain_text("1 GiB, 2 GiB")
     expect(ui.dialog.get_by_label("What changes")).to_contain_text(f"CD/DVD drive 1, {MARKUP}")
     ui.check("import-ova")
-    ui.fill({"Name": "moved", "Disk bus": "scsi"})
+    ui.fill({"Name": "moved", "Disk bus": "scsi", "Keep MAC addresses": True})
     expect(ui.dialog.get_by_label("What changes")).to_contain_text("becomes scsi")
-    assert ui.command().endswith("--disk-bus scsi wiki.ova moved")
+    assert ui.command().endswith("--disk-bus scsi --keep-mac wiki.ova moved")
     ui.submit()
     ui.finish()
 
     server = user.wait("compute", "servers", "moved", status="ACTIVE")
     assert (server["flavor"]["ram"], len(server["addresses"])) == (384, 1)
+    [addresses] = server["addresses"].values()
+    assert addresses[0]["OS-EXT-IPS-MAC:mac_addr"] == "00:50:56:00:00:01"
     root, _ = sorted(user.all("block-storage", "volumes"), key=lambda volume: volume["size"])
     assert root["volume_image_metadata"]["hw_disk_bus"] == "scsi"
     expect(ui.row("moved")).to_be_visible()

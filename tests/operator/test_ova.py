@@ -81,6 +81,24 @@ def virtualbox():
     return ovf.replace("ovf:/", "/").replace("byte * 2^20", "MegaBytes").replace("</VirtualSystem>", section)
 
 
+MAC_ADDRESSES = {
+    "00:50:56:ab:cd:01": OVF.replace(
+        "<rasd:Connection>", "<rasd:Address>00:50:56:AB:CD:01</rasd:Address><rasd:Connection>"
+    ),
+    "08:00:27:ab:cd:02": virtualbox().replace("<Adapter ", '<Adapter MACAddress="080027ABCD02" '),
+}
+
+
+@pytest.mark.parametrize("mac", MAC_ADDRESSES)
+def test_a_nic_keeps_the_mac_address_of_the_descriptor(nova, run_import, mac):
+    archive = pack({"vm.ovf": MAC_ADDRESSES[mac], "a.vmdk": DISK})
+
+    done = run_import(archive, f"kept-{mac[-2:]}", "--keep-mac")
+
+    [nic] = nova("GET", f"/servers/{json.loads(done.stdout)['id']}/os-interface").json()["interfaceAttachments"]
+    assert nic["mac_addr"] == mac
+
+
 def with_sizes():
     sizes = {'ovf:configuration="small"': 3, 'ovf:configuration="large"': 8, 'ovf:bound="max"': 9}
     ovf = descriptor(hardware="".join(item(1, 3, where, VirtualQuantity=count) for where, count in sizes.items()))

@@ -22,6 +22,8 @@ use crate::ui::{Cell, Choice, Done, Facts, Field, Form, Html, Input, gibibytes, 
 
 /// The fields that are also options of `kodiak server import`.
 const OPTIONS: [&str; 4] = ["network", "flavor", "disk-bus", "nic-model"];
+/// The checkboxes that are also flags of that command.
+const FLAGS: [&str; 2] = ["keep-mac", "ha"];
 /// How long the rest of a refused file is read, so that the browser gets the response.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(3600);
 const DEADLINE: Duration = Duration::from_secs(24 * 3600);
@@ -54,6 +56,7 @@ pub async fn import_ova(cx: Context) -> Result<Form> {
             Field::select("flavor", t("Flavor"), sizes).optional().advanced(),
             model_field("disk-bus", t("Disk bus"), DISK_BUSES),
             model_field("nic-model", t("NIC model"), NIC_MODELS),
+            Field::check("keep-mac", t("Keep MAC addresses"), false).advanced(),
             Field::check("ha", t("Highly available"), false).advanced(),
         ])
         .content(&Placeholder)
@@ -61,7 +64,7 @@ pub async fn import_ova(cx: Context) -> Result<Form> {
     Ok(form.then("/servers").run(async |_, input| {
         let mut query = OPTIONS.map(|name| (name, input.text(name))).to_vec();
         query.push(("name", input.text("name")));
-        query.push(("ha", if input.is_checked("ha") { "true" } else { "" }));
+        query.extend(FLAGS.map(|name| (name, if input.is_checked(name) { "true" } else { "" })));
         Ok(Done { upload: Some(api::url("/servers/import/ova", &query)), ..Done::default() })
     }))
 }
@@ -76,7 +79,7 @@ fn equivalent_command(start: String, input: &Input) -> String {
     for name in OPTIONS.into_iter().filter(|name| !input.text(name).is_empty()) {
         words.push(format!("--{name} {}", quote(input.text(name))));
     }
-    words.extend(input.is_checked("ha").then(|| "--ha".to_owned()));
+    words.extend(FLAGS.into_iter().filter(|name| input.is_checked(name)).map(|name| format!("--{name}")));
     let file = Some(input.text("file")).filter(|file| !file.is_empty()).unwrap_or("FILE");
     let arguments = [file, input.text("name")];
     words.extend(arguments.iter().any(|word| word.starts_with('-')).then(|| "--".to_owned()));
@@ -92,6 +95,7 @@ fn options(cx: &Context) -> Options {
     options.networks = given("network").map(|network| vec![network]);
     options.disk_bus = given("disk-bus");
     options.nic_model = given("nic-model");
+    options.keeps_macs = cx.param("keep-mac") == "true";
     options.highly_available = cx.param("ha") == "true";
     options
 }
