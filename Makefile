@@ -284,7 +284,7 @@ container-compile: ## Build the image from the Dockerfile's compile stage with p
 	@tests/container/compile
 
 rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built from git history (needs root)
-	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES) haproxy
+	@scripts/packages $(CLUSTER_PACKAGES) $(CLOUD_PACKAGES) $(FAILOVER_PACKAGES) haproxy busybox-static
 	@released=$$(scripts/released-binary 54fd64a) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
 	@released=$$(scripts/released-binary e5b74ca) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/volumes_from_release.py
@@ -295,6 +295,7 @@ rolling-upgrade: dev-long ## Upgrade a loaded cluster of each release, built fro
 	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/checksums_from_release.py
 	@released=$$(scripts/released-binary 0fd5afce) && KODIAK_RELEASED=$$released scripts/postgres scripts/pytest tests/operator/server_disks_from_release.py
 	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released tests/cluster/run tests/cluster/versions_from_release.py
+	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released tests/hosts/run tests/hosts/gateways_from_release.py
 	@released=$$(scripts/released-binary 129f0471) && KODIAK_RELEASED=$$released scripts/pytest tests/operator/restarts_from_release.py tests/operator/apply_from_release.py::test_old_and_new_members_share_the_file tests/operator/placement_key_from_release.py tests/operator/settings_from_release.py
 
 arm64: packages ## Cross-compile for ARM64, and run the store's client tests under qemu-user

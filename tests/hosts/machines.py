@@ -18,6 +18,8 @@ COMPUTE_ROLES = ["api", "scheduler", "conductor", "consoleauth", "cert", "comput
 class Machine(Host):
     """Its processes have a PID namespace, so that they all end at once."""
 
+    binary = KODIAK
+
     def __init__(self, number, folder):
         super().__init__(number, folder)
         self.system, self.children = folder / f"{self.name}-system", []
@@ -55,11 +57,11 @@ class Machine(Host):
             self.children.append(subprocess.Popen([*self.enter, *command], stdout=log, stderr=log))
 
     def kodiak(self, *arguments):
-        return sh(*self.enter, KODIAK, *arguments, "--data", self.data)
+        return sh(*self.enter, self.binary, *arguments, "--data", self.data)
 
     def up(self):
         super().up()
-        self.spawn("lan", KODIAK, "lan", "serve", "eth0", "--data", self.data)
+        self.spawn("lan", self.binary, "lan", "serve", "eth0", "--data", self.data)
 
     def enable_guests(self):
         self.kodiak("enable", "network", "compute")
@@ -71,7 +73,7 @@ class Machine(Host):
         configure(config, "host", tunnel_address=self.address)
         super().up()
         self.kodiak("lan", "enable", "eth0", f"{NETWORK}.200-{NETWORK}.209")
-        self.spawn("lan", KODIAK, "lan", "serve", "eth0", "--data", self.data)
+        self.spawn("lan", self.binary, "lan", "serve", "eth0", "--data", self.data)
 
     def domains(self):
         uri = f"qemu+unix:///session?socket={self.data}/host/live/libvirt/libvirt-sock"
