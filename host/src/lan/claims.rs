@@ -27,6 +27,8 @@ const DOUBT_AFTER_ARRIVAL: u64 = 3 * SECOND;
 const MEMORY: u64 = 120 * SECOND;
 /// For this long, a node announces a new address even if its view of the cloud may be outdated.
 const NEW_CLAIM: u64 = 60 * SECOND;
+/// A standby that reaches the database again needs up to this long to learn which of its addresses have moved.
+const CATCH_UP: u64 = 30 * SECOND;
 /// The pauses after the first announcements of an address.
 const FIRST_PAUSES: [u64; 2] = [SECOND, 2 * SECOND];
 /// A node of release 0.4.0 needs an announcement of the routers' address every 20 seconds to stay silent.
@@ -73,6 +75,14 @@ struct Claim {
     next_announcement: u64,
 }
 
+/// The last time without contact to the database, in which the cloud may have restarted this node's servers elsewhere.
+#[derive(Clone, Copy, Debug, Default)]
+struct Outage {
+    began: u64,
+    /// The latest tick without contact.
+    ended: u64,
+}
+
 #[derive(Debug)]
 pub(super) struct Claims {
     /// The routers' address, which the floating IPs follow.
@@ -88,6 +98,8 @@ pub(super) struct Claims {
     waited: u64,
     /// When the last address appeared.
     gained: u64,
+    had_contact: bool,
+    outage: Option<Outage>,
 }
 
 impl Claims {
@@ -95,7 +107,18 @@ impl Claims {
     pub fn new(first: Ipv4Addr, last: Ipv4Addr, adopted: impl IntoIterator<Item = Ipv4Addr>) -> Claims {
         let adopted = adopted.into_iter().filter(|address| (first..=last).contains(address));
         let served = adopted.map(|address| (address, Claim { misses: 1, ..Claim::default() })).collect();
-        Claims { first, last, now: START, served, former: BTreeMap::new(), swept: 0, waited: 0, gained: 0 }
+        Claims {
+            first,
+            last,
+            now: START,
+            served,
+            former: BTreeMap::new(),
+            swept: 0,
+            waited: 0,
+            gained: 0,
+            had_contact: false,
+            outage: None,
+        }
     }
 
     pub fn served(&self) -> BTreeSet<Ipv4Addr> {
@@ -124,6 +147,7 @@ impl Claims {
 
     pub fn tick(&mut self, standing: Standing) -> Actions {
         self.now += 1;
+        self.follow_contact(standing.is_in_contact);
         self.give_up_silent();
 
         let mut actions = Actions { probe: self.search(standing.expects_address), ..Actions::default() };
@@ -134,7 +158,11 @@ impl Claims {
             actions.recompute |= claim.contested.is_some_and(|since| self.now - since == DOUBT_AFTER_CONTEST);
             let is_router = address == self.first;
             let delay = if is_router && !standing.has_lease { STANDBY_CONTEST_DELAY } else { CONTEST_DELAY };
-            if claim.misses == 0 && (standing.is_in_contact || self.now - claim.since < NEW_CLAIM) {
+            let outage = self.outage.filter(|outage| claim.since < outage.began);
+            let has_caught_up = standing.has_lease || outage.is_none_or(|it| self.now - it.ended > CATCH_UP);
+            // The routers' address fails over when the database's machine dies, which is before the outage is noticed.
+            let is_new = self.now - claim.since < NEW_CLAIM && (is_router || outage.is_none());
+            if claim.misses == 0 && (standing.is_in_contact && has_caught_up || is_new) {
                 let pause = if is_router { ROUTER_PAUSE } else { FLOATING_PAUSE };
                 claim.announce_if_due(address, self.now, (delay, pause), &mut actions);
             }
@@ -148,6 +176,19 @@ impl Claims {
             }
         }
         actions
+    }
+
+    fn follow_contact(&mut self, is_in_contact: bool) {
+        let had_contact = std::mem::replace(&mut self.had_contact, is_in_contact);
+        if is_in_contact {
+            return;
+        }
+        if had_contact {
+            self.outage = Some(Outage { began: self.now, ended: self.now });
+        }
+        if let Some(outage) = &mut self.outage {
+            outage.ended = self.now;
+        }
     }
 
     fn give_up_silent(&mut self) {
@@ -292,7 +333,27 @@ mod tests {
         let mut claims = serving(&local);
         local.into_iter().for_each(|address| claims.contest(address));
         assert_eq!(run(&mut claims, NEW_CLAIM, CUT_OFF, &local), [Vec::<Ipv4Addr>::new(), Vec::new()]);
+        assert_eq!(run(&mut claims, CATCH_UP, STANDBY, &local), [Vec::<Ipv4Addr>::new(), Vec::new()]);
         assert_eq!(run(&mut claims, SECOND, STANDBY, &local)[0], local);
+    }
+
+    #[test]
+    fn a_node_that_was_cut_off_does_not_announce_a_server_that_had_just_arrived() {
+        let mut claims = serving(&[]);
+        let expecting = Standing { expects_address: true, ..STANDBY };
+        assert_eq!(run(&mut claims, 5 * SECOND, expecting, &[FLOATING])[0], [FLOATING]);
+        assert!(run(&mut claims, 30 * SECOND, CUT_OFF, &[FLOATING])[1].is_empty());
+        assert!(run(&mut claims, 20 * SECOND, STANDBY, &[FLOATING])[1].is_empty());
+    }
+
+    #[test]
+    fn a_server_that_was_recovered_after_an_outage_is_defended_at_once() {
+        let mut claims = serving(&[]);
+        run(&mut claims, 10 * SECOND, CUT_OFF, &[]);
+        claims.confirm(FLOATING);
+        assert_eq!(run(&mut claims, SECOND, STANDBY, &[FLOATING])[0], [FLOATING]);
+        claims.contest(FLOATING);
+        assert_eq!(run(&mut claims, 3 * SECOND, STANDBY, &[FLOATING])[0], [FLOATING]);
     }
 
     #[test]
