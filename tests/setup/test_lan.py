@@ -8,6 +8,7 @@ from typing import Any
 
 import office
 import pytest
+import requests
 from failover.machine import DATA, NETWORK, Lan, Machine
 from framework import run, wait_until
 from guests import BOOT_TIMEOUT, GuestCloud
@@ -176,6 +177,37 @@ def test_the_guest_uses_a_static_address_once_its_port_has_it(cloud: GuestCloud)
     cloud.address = leased
     office.acknowledge_lease(port(cloud)["mac_address"], leased, "255.255.255.255", office.EVERYONE)
     wait_until("the guest answers on its lease again", cloud.answers)
+
+
+def test_machines_floating_ips_and_servers_never_share_an_address(cloud: GuestCloud) -> None:
+    first, second, third = cloud.machines
+
+    def enable(start: str, end: str) -> str:
+        done = first.kodiak("lan", "enable", "eth0", f"{start}-{end}", check=False)
+        assert done.returncode != 0
+        return done.stderr
+
+    assert f"{third.address} belongs to the machine n3" in enable(third.address, f"{NETWORK}.19")
+    assert f"{cloud.address} belongs to a port" in enable(f"{NETWORK}.99", f"{NETWORK}.209")
+
+    [subnet] = cloud.network("GET", "/subnets?name=lan-ipv4")["subnets"]
+    for address in second.address, f"{NETWORK}.200", f"{NETWORK}.209":
+        with pytest.raises(requests.HTTPError, match=f"{address} belongs to"):
+            change_port(cloud, fixed_ips=[{"ip_address": address}])
+        with pytest.raises(requests.HTTPError, match=f"{address} belongs to"):
+            pools = {"allocation_pools": [{"start": address, "end": address}]}
+            cloud.network("PUT", f"/subnets/{subnet['id']}", json={"subnet": pools})
+
+
+def test_status_names_a_server_whose_machine_is_detached(cloud: GuestCloud) -> None:
+    machine = host(cloud)
+    machine.kodiak("lan", "detach")
+    wait_until("the finding", lambda: "is not attached to the LAN, but runs 1 server" in str(status(machine)))
+    assert "cannot be directly on the LAN" in machine.kodiak("lan", "show").stderr
+
+    machine.kodiak("lan", "attach", "eth0")
+    wait_until("the finding has ended", lambda: "lan-disconnected" not in str(status(machine)))
+    wait_until("the guest answers again", cloud.answers)
 
 
 def test_the_scheduler_passes_over_a_machine_that_is_not_attached(cloud: GuestCloud) -> None:

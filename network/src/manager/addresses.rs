@@ -5,8 +5,8 @@ use kodiak_service::Result;
 use kodiak_service::db::Write;
 use serde::Deserialize;
 
-use super::admit;
 use super::lan::{self, is_lan};
+use super::{admit, lan_conflicts};
 use crate::model::{
     FLOATING_IP, FixedIp, Ip, Mac, Meta, NetworkId, Port, ROUTER_GATEWAY, ROUTER_INTERFACE, Segment, Status,
     Subnet, SubnetId, bad_request, conflict, invalid, ipam,
@@ -103,6 +103,10 @@ pub async fn assign(
         };
         if segment.network.is_external {
             lan::check_address(subnet, port, ip_address)?;
+        }
+        if old.iter().all(|fixed| fixed.ip_address != ip_address) {
+            let wanted = ipam::Range { start: ip_address, end: ip_address };
+            lan_conflicts::check_server_addresses(db, &segment.network, &[wanted]).await?;
         }
         claim(db, subnet, port, ip_address).await?;
     }

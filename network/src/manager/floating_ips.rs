@@ -102,6 +102,9 @@ async fn associate(
     if port.project() != floating.project() || port.is_managed() {
         return Err(invalid(format!("port {} belongs to another project or to a router", port.id)));
     }
+    if store::get::<Network>(db, &port.network_id).await?.is_lan() {
+        return Err(invalid(format!("port {} is directly on the LAN, so it needs no floating IP", port.id)));
+    }
     let fits =
         |fixed: &&FixedIp| fixed.ip_address.version() == 4 && address.is_none_or(|ip| ip == fixed.ip_address);
     let fixed = match port.fixed_ips.iter().filter(fits).collect::<Vec<_>>()[..] {

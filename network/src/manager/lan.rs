@@ -8,7 +8,7 @@ use kodiak_service::fields::Flag;
 use kodiak_service::{Error, Result};
 
 use super::subnets::NewSubnet;
-use super::{Actor, Managed};
+use super::{Actor, Managed, lan_conflicts};
 use crate::Settings;
 use crate::model::ipam::Range;
 use crate::model::{Cidr, FLOATING_IP, Ip, Meta, NetworkType, Port, Subnet, invalid};
@@ -42,6 +42,10 @@ pub async fn set_lan(db: &mut Write, settings: &Arc<Settings>, lan: Option<&Lan>
         );
         return lan.map_or(Ok(()), |_| Err(Error::Conflict(missing)));
     };
+    if let Some(lan) = lan {
+        let whole = Range { start: Ip(lan.first.into()), end: Ip(lan.last.into()) };
+        lan_conflicts::check_floating_range(db, whole).await?;
+    }
     let range = lan.map(|lan| Range { start: Ip(lan.first_floating().into()), end: Ip(lan.last.into()) });
     let cidr: Option<Cidr> =
         lan.map(|lan| lan.subnet.to_string().parse()).transpose().map_err(Error::internal)?;
@@ -51,8 +55,9 @@ pub async fn set_lan(db: &mut Write, settings: &Arc<Settings>, lan: Option<&Lan>
         if let Some(address) =
             used.iter().find(|address| !kept.is_some_and(|range| range.contains(**address)))
         {
+            let other = if lan.is_some() { ", or keep it in the range, after the first address" } else { "" };
             return Err(Error::Conflict(format!(
-                "The floating IP {address} is in use. Delete it first, or keep it in the range, after the first address."
+                "The floating IP {address} is in use. Delete it first{other}."
             )));
         }
         if let Some(range) = kept {

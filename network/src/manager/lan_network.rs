@@ -73,7 +73,10 @@ fn check_same_lan(network: &Network, subnets: &[Subnet], own: Option<Cidr>, fact
     let subnet = subnets.iter().find(is_own);
     if let Some(own) = own.filter(|_| subnet.is_none() && !subnets.is_empty()) {
         return Err(Error::Conflict(format!(
-            "This interface is on {own}, which is no subnet of the network {name}."
+            "This interface is on {own}, but the network {name} has {}. Name another interface. If the network is \
+             wrong, first run: openstack network delete {}",
+            Vec::from_iter(subnets.iter().map(|subnet| subnet.cidr.to_string())).join(", "),
+            network.id
         )));
     }
 
@@ -107,7 +110,8 @@ pub async fn check_bindable(db: &mut Write, network: &Network) -> Result<()> {
     if hosts.is_empty() || hosts.iter().any(|agent| agent.details.bridge_mappings.contains_key(physical)) {
         return Ok(());
     }
-    let message = format!("No host is connected to network {}. {}", network.id, cure(network));
+    let name = if network.meta.name.is_empty() { network.id.to_string() } else { network.meta.name.clone() };
+    let message = format!("No host is connected to network {name}. {}", cure(network));
     Err(conflict("PortBindingFailed", message))
 }
 

@@ -5,6 +5,7 @@ mod defaults;
 mod floating_ips;
 pub mod input;
 mod lan;
+mod lan_conflicts;
 pub mod lan_network;
 pub mod leases;
 mod networks;

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::input::{check_list, clearable, nullable, set, set_flag};
 use super::networks::MIN_IPV6_MTU;
 use super::support::require;
-use super::{Actor, Managed, addresses, admit, routers, subnet_pools};
+use super::{Actor, Managed, addresses, admit, lan_conflicts, routers, subnet_pools};
 use crate::Settings;
 use crate::model::ipam::{self, Range};
 use crate::model::{
@@ -96,6 +96,7 @@ impl Managed for Subnet {
         };
         check_support(&actor.settings, &subnet)?;
         check(&subnet)?;
+        lan_conflicts::check_server_addresses(db, &network, &subnet.allocation_pools).await?;
         let subnet = admit(db, subnet).await?;
         store::save(db, &mut network).await?;
         if subnet.uses_slaac() {
@@ -124,6 +125,14 @@ impl Managed for Subnet {
         set(&mut self.allocation_pools.0, request.allocation_pools);
         check_support(&actor.settings, self)?;
         check(self)?;
+        if self.allocation_pools != before.allocation_pools {
+            lan_conflicts::check_server_addresses(db, &network, &self.allocation_pools).await?;
+        }
+        if network.is_lan() && self.enable_dhcp && self.ip_version == 4 && self.allocation_pools.is_empty() {
+            return Err(invalid(
+                "DHCP on the LAN needs an allocation pool of addresses that nothing else uses",
+            ));
+        }
         if let Some(old) = before.gateway_ip.filter(|old| Some(*old) != self.gateway_ip)
             && let Some(port) = ports::holder(db, &self.id, old).await?
             && store::get::<Port>(db, &port).await?.is_on_router()

@@ -29,6 +29,7 @@ async fn the_network_is_created_once_and_refuses_another_lan() {
 
         let error = cloud.service.ensure_lan_network(&facts("192.168.2.0/24")).await.unwrap_err();
         assert!(error.to_string().contains("192.168.2.0/24"), "{error}");
+        assert!(error.to_string().contains("has 192.168.1.0/24"), "{error}");
 
         let mut facts = facts("192.168.1.0/24");
         facts.is_gateway_named = true;
@@ -58,6 +59,7 @@ async fn a_port_waits_for_a_lease_unless_it_has_a_static_address_or_one_of_a_ran
         assert_eq!((&fixed["kodiak:lan_dhcp"], address(&fixed)), (&Value::Null, "192.168.1.50"));
 
         let subnet = cloud.list(ADMIN, "subnets?name=lan-ipv4").await.remove(0);
+        cloud.put(ADMIN, "subnets", &subnet, json!({"enable_dhcp": true})).await.fails("400");
         let range = json!({"enable_dhcp": true, "allocation_pools": [{"start": "192.168.1.60", "end": "192.168.1.60"}]});
         cloud.put(ADMIN, "subnets", &subnet, range).await.ok();
         assert_eq!(address(&cloud.port(ADMIN, &network, json!({})).await.ok()), "192.168.1.60");
