@@ -31,6 +31,8 @@ pub struct Risks {
     pub stopped_schedules: BTreeMap<String, String>,
     /// The nodes whose hosts are disabled for maintenance. A node that is off cannot say so itself.
     pub nodes_in_maintenance: BTreeSet<String>,
+    /// The names of the running servers of the LAN whose host is not attached to it, by host.
+    pub servers_without_lan: BTreeMap<String, Vec<String>>,
 }
 
 /// Reads the risks from the service's tables.
@@ -46,6 +48,8 @@ pub fn risks(database: &Database) -> BoxFuture<'_, Result<Risks>> {
 
         let disabled = Select::<Service>::new().equal("disabled_reason", MAINTENANCE).all(&mut db).await?;
         risks.nodes_in_maintenance = disabled.into_iter().filter_map(|service| service.node).collect();
+
+        risks.servers_without_lan = servers_without_lan(&mut db).await?;
 
         let pattern = format!("%\"{}\"%", backup::SCHEDULE);
         let scheduled = Select::<Server>::new().and("deleted = 0 AND details LIKE ?", values![pattern]);
@@ -64,6 +68,18 @@ pub fn risks(database: &Database) -> BoxFuture<'_, Result<Risks>> {
         }
         Ok(risks)
     })
+}
+
+async fn servers_without_lan(db: &mut Connection) -> Result<BTreeMap<String, Vec<String>>> {
+    let is_stranded = "deleted = 0 AND details LIKE ? AND host IN (SELECT name FROM compute_hosts WHERE inventory NOT LIKE ?)";
+    let patterns = values![r#"%"is_on_lan":true%"#, r#"%"has_lan":true%"#];
+    let mut by_host = BTreeMap::<String, Vec<String>>::new();
+    for server in Select::<Server>::new().and(is_stranded, patterns).all(db).await? {
+        if server.vm_state == VmState::Active && server.details.nics.iter().any(|nic| nic.is_on_lan) {
+            by_host.entry(server.host.unwrap_or_default()).or_default().push(server.name);
+        }
+    }
+    Ok(by_host)
 }
 
 /// Each server's last backup that has ended, preceded by any that is running.

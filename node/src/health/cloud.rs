@@ -92,6 +92,14 @@ impl CloudSource {
                 )));
             }
             cloud.add_schedules("server", &risks.stopped_schedules);
+            for (host, servers) in risks.servers_without_lan.iter().take(MAX_NAMED) {
+                let message = format!(
+                    "Host {host} is not attached to the LAN, but runs {} on it, such as {:?}. Run `kodiak lan attach` there.",
+                    count(servers.len(), "server"),
+                    servers[0]
+                );
+                cloud.shared.push(Code::LAN_DISCONNECTED.finding(printable(&message)).about(host));
+            }
             cloud.nodes_in_maintenance.extend(risks.nodes_in_maintenance);
 
             let availability = kodiak_compute::availability(&self.database).await?;

@@ -38,10 +38,20 @@ pub(super) fn routers(reports: &Reports<'_>) -> Option<Part<Roles>> {
     let range = states().find_map(|(_, state)| state.lan.as_deref());
     let no_lan =
         format!("it lacks the LAN. Run `kodiak lan enable INTERFACE {}` there", range.unwrap_or_default());
+    let active_range =
+        states().find(|(_, state)| state.is_active).and_then(|(_, state)| state.lan.as_deref());
+    let other_range = format!(
+        "its LAN range is not {}, as the active node's is. Run `kodiak lan enable` with one range on each node",
+        active_range.unwrap_or_default()
+    );
     let candidates = states().map(|(node, state)| {
         // Routers without the LAN serve no floating IP.
         let lacks_lan = range.is_some() && state.lan.is_none();
-        let obstacle = if lacks_lan { Some(no_lan.as_str()) } else { state.obstacle.as_deref() };
+        let obstacle = match state.lan.as_deref().zip(active_range) {
+            _ if lacks_lan => Some(no_lan.as_str()),
+            Some((own, active)) if own != active => Some(other_range.as_str()),
+            _ => state.obstacle.as_deref(),
+        };
         // Such a node still takes the routers over if no other one does.
         Candidate { node, is_active: state.is_active && !lacks_lan, obstacle, is_in_maintenance: false }
     });

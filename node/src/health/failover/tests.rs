@@ -124,6 +124,10 @@ fn routers_need_the_lan_that_another_node_has() {
     };
     assert_verdict(&[routers(true, true), routers(false, true)], &[], &[], 1);
     assert_verdict(&[routers(true, true), routers(false, false)], &["standby-unready"], &["n1"], 0);
+
+    let mut other = routers(false, true);
+    other.routers.as_mut().unwrap().lan = Some("10.0.0.200-10.0.0.219".to_owned());
+    assert_verdict(&[routers(true, true), other], &["standby-unready"], &["n1"], 0);
     assert_verdict(
         &[routers(true, false), routers(false, true)],
         &["standby-unready", "routers-down"],
