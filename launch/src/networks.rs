@@ -133,7 +133,10 @@ impl Cloud {
     pub(crate) async fn choose_network(&self, choice: &NetworkChoice) -> Result<Option<String>> {
         match choice {
             NetworkChoice::Named(name) => {
-                Ok(Some(choose("network", name, self.networks().await?, |it| [&it.id, &it.name])?.id))
+                match choose("network", name, self.networks().await?, |it| [&it.id, &it.name]) {
+                    Ok(network) => Ok(Some(network.id)),
+                    Err(error) => Err(self.explain_missing(name, error).await),
+                }
             }
             NetworkChoice::Default if self.transport.offers(NETWORK) => match self.default_network().await? {
                 Some(network) => Ok(Some(network.id)),
@@ -141,6 +144,17 @@ impl Cloud {
             },
             NetworkChoice::Default | NetworkChoice::None => Ok(None),
         }
+    }
+
+    /// Adds the cure to the error for a network that cannot be chosen, if there is one.
+    async fn explain_missing(&self, name: &str, error: Error) -> Error {
+        let named = self.list::<Network>(NETWORK, "networks", &[("name", name)]).await.unwrap_or_default();
+        let cure = match named.as_slice() {
+            [network] if network.subnets.is_empty() => "It can be chosen once it has a subnet.",
+            [] if name == "lan" => "An administrator creates it with `kodiak lan attach`, and shares it.",
+            _ => return error,
+        };
+        Error::invalid(format!("{} {cure}", error.message))
     }
 
     /// Whether the cloud has a network driver with routers and floating IPs.

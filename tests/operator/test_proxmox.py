@@ -86,7 +86,7 @@ def test_each_nic_keeps_its_mac_address_on_its_mapped_network(node, config):
 
     assert '"vmbr0" must be mapped' in refusal(*mapped[:2])
     assert 'Its networks are: "vmbr0", "vmbr0.20"' in refusal("--map-network", "vmbr1=lab")
-    assert "1 MAC addresses for 2 NICs" in refusal(*mapped, "--mac", "02:00:00:00:00:01")
+    assert "there are 1 for 2. Give --mac" in refusal(*mapped, "--mac", "02:00:00:00:00:01")
 
     done = node.cli("server", "import", config, "kept", *mapped, "--keep-mac", "--yes", "--json")
     ports = neutron("GET", f"/ports?device_id={json.loads(done.stdout)['id']}").json()["ports"]

@@ -1,10 +1,11 @@
 //! Chooses the network and the MAC address of each imported NIC.
 
+use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::descriptor::{Machine, Nic};
 use super::{Options, invalid};
-use crate::api::NETWORK;
+use crate::api::{NETWORK, Request, unless};
 use crate::{Cloud, NetworkChoice, Result};
 
 #[derive(Clone, Debug)]
@@ -44,7 +45,8 @@ fn mapped_networks(nics: &[Nic], map: &[(String, String)]) -> Result<Vec<Network
     }
     let replace = |nic: &Nic| match Vec::from_iter(map.iter().filter(|(old, _)| *old == nic.network))[..] {
         [(_, new)] => Ok(NetworkChoice::Named(new.clone())),
-        _ => Err(invalid(format!("the network {:?} must be mapped exactly once", nic.network))),
+        [] => Err(invalid(format!("the network {:?} must be mapped too, with --map-network", nic.network))),
+        _ => Err(invalid(format!("the network {:?} is mapped more than once", nic.network))),
     };
     nics.iter().map(replace).collect()
 }
@@ -59,7 +61,7 @@ fn macs(nics: &[Nic], options: &Options, count: usize) -> Result<Vec<Option<Stri
     if given.len() != count {
         let known = given.len();
         return Err(invalid(format!(
-            "there are {known} MAC addresses for {count} NICs. Give one for each NIC"
+            "each NIC needs a MAC address, but there are {known} for {count}. Give --mac once for each NIC"
         )));
     }
 
@@ -114,12 +116,27 @@ impl Cloud {
                 NetworkChoice::Default => self.default_network().await?.map(|network| network.id),
                 _ => self.choose_network(&network).await?,
             };
+            if let Some(id) = &id {
+                self.check_bindable(id).await?;
+            }
             if let Some((id, mac)) = id.zip(mac.as_ref()) {
                 self.check_mac(&id, mac).await?;
             }
             nics.push(PlannedNic { network, mac });
         }
         Ok(nics)
+    }
+
+    /// Only an administrator may ask whether a host is attached to the LAN.
+    async fn check_bindable(&self, network: &str) -> Result<()> {
+        if !self.network(network).await?.is_lan {
+            return Ok(());
+        }
+        let ports = json!([{ "network_id": network }]);
+        let check = json!({ "project_id": self.project, "ports": ports, "min_count": 1, "max_count": 1 });
+        let checked =
+            self.send(Request::post(NETWORK, &["port-checks"], json!({ "port_check": check }))).await;
+        unless(StatusCode::FORBIDDEN, checked).map(drop)
     }
 
     async fn check_mac(&self, network: &str, mac: &str) -> Result<()> {

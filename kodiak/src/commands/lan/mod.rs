@@ -283,11 +283,12 @@ impl Machine {
         if let Some(before) = before.filter(|_| is_root()) {
             before.disconnect().await?;
         }
-        say!("Servers on this machine are no longer on the LAN.");
+        say!("Servers on this machine are no longer on the LAN. `kodiak status` names any that are cut off.");
         Ok(())
     }
 
     async fn set_range(&self, lan: Option<&Lan>) -> Result<()> {
+        let was_enabled = !matches!(self.host.lan(), Ok(None));
         let store = async {
             self.networks(self.control_node()?).await?.set_lan(lan).await?;
             Ok(self.host.set_lan(lan).await?)
@@ -297,10 +298,14 @@ impl Machine {
         }
 
         let Some(lan) = lan else {
-            say!("The LAN is disconnected. New floating IPs are in {}.", kodiak_host::EXTERNAL_CIDR);
+            let state = if was_enabled { "The LAN is disconnected" } else { "This node had no LAN range" };
+            say!("{state}. New floating IPs are in {}.", kodiak_host::EXTERNAL_CIDR);
             return Ok(());
         };
         say!("{}", describe(lan));
+        if self.host.has_ovn_failover() {
+            say!("Give every other control node the same range.");
+        }
         if lan.subnet.contains(&PRIVATE) || PRIVATE.contains(&lan.subnet) {
             say!(
                 "Warning: the default network `private` uses {PRIVATE}. Its servers cannot talk to that part of the LAN."
@@ -339,6 +344,10 @@ impl Machine {
         if let Some(trunk) = trunk {
             say!("Servers can be directly on the LAN of {}.", trunk.interface);
             self.show_state(&trunk.interface, self.host.is_trunk_connected(&trunk))?;
+        } else {
+            complain(format_args!(
+                "Servers here cannot be directly on the LAN. `kodiak lan attach` allows that."
+            ));
         }
         if let Some(lan) = lan {
             say!("{}", describe(&lan));

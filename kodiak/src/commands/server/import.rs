@@ -152,6 +152,11 @@ impl Import {
             self.disk.is_empty(),
             "--disk is only for a Proxmox guest, whose file name must end in .conf"
         );
+        anyhow::ensure!(
+            !self.file.is_dir(),
+            "{} is a directory. Name an OVA file, or a Proxmox guest's .conf file",
+            self.file.display()
+        );
         let file = File::open(&self.file).with_context(|| format!("cannot read {}", self.file.display()))?;
         let reader = Arc::new(Reader { size: file.metadata()?.len(), ..Reader::default() });
         let ova = Ova::open(reader.clone().stream(file)).await?;

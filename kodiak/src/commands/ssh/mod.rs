@@ -82,7 +82,11 @@ pub(super) async fn wait_for_lease(
     limit: Duration,
 ) -> Result<()> {
     let started = std::time::Instant::now();
+    let notice = std::sync::Once::new();
     while cloud.awaits_lease(&server.id).await? {
+        notice.call_once(|| {
+            kodiak_node::output::complain(format_args!("Waiting for an address from the LAN's DHCP server."));
+        });
         ensure!(
             started.elapsed() < limit,
             "{} has no address from the LAN's DHCP server yet. Check that its guest uses DHCP, and `kodiak lan show` on its host",
