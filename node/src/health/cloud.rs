@@ -83,25 +83,7 @@ impl CloudSource {
         }
 
         if self.database.has_table("compute_servers").await? {
-            let risks = kodiak_compute::risks(&self.database).await?;
-            if risks.local_servers > 0 {
-                cloud.shared.push(Code::LOCAL_SERVER_DISKS.finding(format!(
-                    "The local disks of {} have no replica. {enable}Run `kodiak server move-to-store SERVER`, \
-                     or keep backups.",
-                    count(risks.local_servers, "server")
-                )));
-            }
-            cloud.add_schedules("server", &risks.stopped_schedules);
-            for (host, servers) in risks.servers_without_lan.iter().take(MAX_NAMED) {
-                let message = format!(
-                    "Host {host} is not attached to the LAN, but runs {} on it, such as {:?}. Run `kodiak lan attach` there.",
-                    count(servers.len(), "server"),
-                    servers[0]
-                );
-                cloud.shared.push(Code::LAN_DISCONNECTED.finding(printable(&message)).about(host));
-            }
-            cloud.nodes_in_maintenance.extend(risks.nodes_in_maintenance);
-
+            cloud.add_servers(kodiak_compute::risks(&self.database).await?, enable);
             let availability = kodiak_compute::availability(&self.database).await?;
             cloud.servers = Some(Servers::new(availability, settings.cluster.folder.is_some()));
         }
@@ -141,6 +123,20 @@ impl CloudSource {
 }
 
 impl Cloud {
+    /// `enable` is the advice to enable volumes, or is empty.
+    fn add_servers(&mut self, risks: kodiak_compute::Risks, enable: &str) {
+        if risks.local_servers > 0 {
+            self.shared.push(Code::LOCAL_SERVER_DISKS.finding(format!(
+                "The local disks of {} have no replica. {enable}Run `kodiak server move-to-store SERVER`, \
+                 or keep backups.",
+                count(risks.local_servers, "server")
+            )));
+        }
+        self.add_schedules("server", &risks.stopped_schedules);
+        self.shared.extend(risks.servers_without_lan.iter().take(MAX_NAMED).map(detached_host));
+        self.nodes_in_maintenance.extend(risks.nodes_in_maintenance);
+    }
+
     fn add_schedules(&mut self, kind: &str, stopped: &BTreeMap<String, String>) {
         for (id, reason) in stopped.iter().take(MAX_NAMED) {
             let message = format!("The backup schedule of {kind} {id} has stopped. {}", printable(reason));
@@ -216,4 +212,13 @@ pub fn removes_margin(finding: &Finding) -> bool {
     ]
     .into_iter()
     .any(|code| finding.is(code))
+}
+
+fn detached_host((host, servers): (&String, &Vec<String>)) -> Finding {
+    let message = format!(
+        "Host {host} is not attached to the LAN, but runs {} on it, such as {:?}. Run `kodiak lan attach` there.",
+        count(servers.len(), "server"),
+        servers[0]
+    );
+    Code::LAN_DISCONNECTED.finding(printable(&message)).about(host)
 }
