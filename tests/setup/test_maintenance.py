@@ -43,12 +43,13 @@ class Cloud:
         return {node["node"]: node for node in shown["nodes"]}
 
     def volume_hosts(self):
-        """The node that serves each server's root volume."""
+        """The node that serves each server's root volume. A volume lists no attachment while it is handed over."""
         volumes = self.servers.client.call("GET", f"{self.servers.catalog['block-storage']}/volumes/detail").json()
         names = {server["id"]: name for name, server in self.servers.all().items()}
         return {
-            names[volume["attachments"][0]["server_id"]]: volume["os-vol-host-attr:host"].split("@")[0]
+            names[attachment["server_id"]]: volume["os-vol-host-attr:host"].split("@")[0]
             for volume in volumes["volumes"]
+            for attachment in volume["attachments"]
         }
 
     def actions(self):
