@@ -3,12 +3,14 @@
 import json
 import os
 import re
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import requests
-from server import TIMEOUT, Server, wait_until
+from server import CLIENT, TIMEOUT, Server, wait_until
+from test_install import Cloud
 
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/three-machines.md").read_text()
 DATA = "/var/lib/kodiak"
@@ -66,6 +68,49 @@ def test_one_command_creates_a_cloud_under_systemd(server: Server, tmp_path: Pat
     assert server.run(f"systemctl is-active {' '.join(UNITS)}").split() == ["active"] * len(UNITS)
     assert server.run(f"sudo find {DATA} -xdev ! -user kodiak") == ""
     wait_until("the cloud's address accepts a login", lambda: accepts_a_login(server, tmp_path))
+
+
+def plug_namespace(server: Server, port: dict) -> None:
+    """Plugs the network namespace `guest` into the switch, in place of a guest's tap."""
+    server.run(f"""pid=$(sudo head -1 {DATA}/host/pids/namespace | cut -d' ' -f1)
+        sudo ip netns add guest
+        sudo ip -n guest link add eth0 address {port["mac_address"]} type veth peer name guest netns $pid
+        sudo ip -n guest link set eth0 up
+        sudo ip -n guest address add {port["fixed_ips"][0]["ip_address"]}/24 dev eth0
+        sudo ip -n guest route add default via 10.0.0.1
+        sudo nsenter -t $pid -n ip link set dev guest up
+        sudo nsenter -t $pid -n -m env OVS_RUNDIR=/run/live ovs-vsctl add-port br-int guest \\
+            -- set interface guest external_ids:iface-id={port["id"]}""")
+
+
+def source_of_guest(server: Server) -> str | None:
+    """The address from which the namespace reaches this computer."""
+    with socket.create_server((CLIENT, 0)) as listener:
+        connect = f"timeout 10 bash -c 'echo >/dev/tcp/{CLIENT}/{listener.getsockname()[1]}'"
+        if server.attempt(f"sudo ip netns exec guest {connect}") is None:
+            return None
+        connection, (source, _) = listener.accept()
+        connection.close()
+    return source
+
+
+def test_the_machine_is_a_gateway_on_the_kernel_datapath(server: Server, tmp_path: Path) -> None:
+    cloud = Cloud(server, tmp_path)
+    networks = {it["name"]: it["id"] for it in cloud.call("GET", "network", "/v2.0/networks")["networks"]}
+    [agent] = wait_until("OVN's chassis", lambda: cloud.call("GET", "network", "/v2.0/agents")["agents"])
+    wanted = {"network_id": networks["private"], "binding:host_id": agent["host"]}
+    port = cloud.create("network", "/v2.0/ports", port=wanted)
+    plug_namespace(server, port)
+    wait_until("SNAT works", lambda: source_of_guest(server) == "192.168.77.200")
+
+    wanted = {"floating_network_id": networks["public"], "port_id": port["id"]}
+    address = cloud.create("network", "/v2.0/floatingips", floatingip=wanted)["floating_ip_address"]
+    wait_until("the floating IP works", lambda: source_of_guest(server) == address)
+
+    inside = f"sudo nsenter -n -m -t $(sudo head -1 {DATA}/host/pids/namespace | cut -d' ' -f1)"
+    assert " master ovs-system " in server.run(f"{inside} ip -o link show guest")
+    assert port["id"] in server.run(f"{inside} ovn-nbctl --db=unix:/run/live/nb.sock --columns=logical_port list nat")
+    server.run("sudo ip netns delete guest")
 
 
 def test_the_cloud_returns_after_a_reboot(server: Server, tmp_path: Path) -> None:
