@@ -90,13 +90,16 @@ MAC_ADDRESSES = {
 
 
 @pytest.mark.parametrize("mac", MAC_ADDRESSES)
-def test_a_nic_keeps_the_mac_address_of_the_descriptor(nova, run_import, mac):
-    archive = pack({"vm.ovf": MAC_ADDRESSES[mac], "a.vmdk": DISK})
+def test_a_nic_keeps_the_mac_address_of_the_descriptor(new_node, tmp_path, mac):
+    node = new_node().up("--devices", 1, "--services", "image,volume,compute,network")
+    node.configure("compute.hypervisor", driver="test").restart()
+    (tmp_path / "vm.ova").write_bytes(pack({"vm.ovf": MAC_ADDRESSES[mac], "a.vmdk": DISK}))
 
-    done = run_import(archive, f"kept-{mac[-2:]}", "--keep-mac")
+    done = node.cli("server", "import", tmp_path / "vm.ova", "--keep-mac", "--yes", "--json")
 
-    [nic] = nova("GET", f"/servers/{json.loads(done.stdout)['id']}/os-interface").json()["interfaceAttachments"]
-    assert nic["mac_addr"] == mac
+    neutron = Api(node.endpoints()["network"] + "/v2.0", {"X-Auth-Token": node.admin_token()})
+    [port] = neutron("GET", f"/ports?device_id={json.loads(done.stdout)['id']}").json()["ports"]
+    assert port["mac_address"] == mac
 
 
 def with_sizes():
