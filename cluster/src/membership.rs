@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -117,6 +117,8 @@ pub struct Membership {
     address: OnceLock<SocketAddr>,
     /// Whether a task fetches a newer map.
     fetching: AtomicBool,
+    /// The latest time that a hello of this process has reported for its disks, in microseconds.
+    reported: AtomicU64,
     /// One proposal at a time, so that this machine does not outbid itself.
     proposing: tokio::sync::Mutex<()>,
 }
@@ -145,6 +147,7 @@ impl Membership {
             key_fingerprint: OnceLock::new(),
             address: OnceLock::new(),
             fetching: AtomicBool::new(false),
+            reported: AtomicU64::new(0),
             proposing: tokio::sync::Mutex::default(),
         })
     }
@@ -414,7 +417,10 @@ impl Membership {
         if let Some(before) = presences.get(&node).filter(|_| reached != Timestamp::ZERO) {
             let behind = before.reached.micros().saturating_sub(reached.micros()) / 1_000_000;
             if behind > SKEW {
-                tracing::error!(node, behind, "a node's disks were rolled back");
+                // Two hellos of one process can arrive in the wrong order. Only the sender can tell.
+                if before.boot != hello.boot {
+                    tracing::error!(node, behind, "a node's disks were rolled back");
+                }
                 return Err(Refusal::Past { node, behind });
             }
             reached = reached.max(before.reached);
@@ -438,7 +444,14 @@ impl Membership {
         let known = || own.member(&self.name).map(|member| member.address);
         let address = self.address.get().copied().or_else(known);
         let address = address.unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], 0)));
-        Hello { boot: self.boot, address, epoch: own.epoch, reached: self.report.reached() }
+        let reached = self.report.reached();
+        self.reported.fetch_max(reached.micros(), Ordering::AcqRel);
+        Hello { boot: self.boot, address, epoch: own.epoch, reached }
+    }
+
+    /// Whether a later hello of this process can make this one look like a rollback, as after a jump of the clock.
+    fn is_overtaken(&self, hello: &Hello) -> bool {
+        self.reported.load(Ordering::Acquire).saturating_sub(hello.reached.micros()) / 1_000_000 > SKEW
     }
 
     /// Says hello to a member, and brings both to the newer map; whether it answered.
@@ -448,7 +461,7 @@ impl Membership {
     async fn hello(self: &Arc<Self>, peer: &Peer) -> Result<bool, Refusal> {
         let own = self.map();
         let hello = self.own_hello(&own);
-        match self.peers.call(peer, Request::Hello(hello)).await {
+        match self.peers.call(peer, Request::Hello(hello.clone())).await {
             Ok(Response::Done(theirs)) => {
                 if theirs > own.epoch {
                     self.fetch(peer).await;
@@ -459,6 +472,7 @@ impl Membership {
                 }
                 Ok(true)
             }
+            Ok(Response::Refused(Refusal::Past { .. })) if self.is_overtaken(&hello) => Ok(false),
             Ok(Response::Refused(refusal)) => Err(refusal),
             Ok(_) | Err(CallError(_)) => Ok(false),
         }

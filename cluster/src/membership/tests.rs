@@ -1,5 +1,4 @@
 use std::collections::HashSet;
-use std::sync::atomic::AtomicU64;
 
 use async_trait::async_trait;
 use parking_lot::RwLock;
@@ -317,6 +316,34 @@ async fn a_machine_that_was_put_back_from_a_snapshot_is_refused() {
     assert_eq!(restart(999).await, Ok(()));
     assert_eq!(restart(1200).await, Ok(()));
     assert_eq!(restart(1000).await, Err(Refusal::Past { node: "n2".into(), behind: 200 }));
+}
+
+/// Holds the first hello back until the clock has jumped and a later hello has arrived.
+struct Overtaking {
+    way: Way,
+    reached: Arc<AtomicU64>,
+}
+
+#[async_trait]
+impl Peers for Overtaking {
+    async fn call(&self, peer: &Peer, request: Request) -> Result<Response, CallError> {
+        if matches!(request, Request::Hello(_)) && self.reached.swap(5000, Ordering::SeqCst) != 5000 {
+            let sender = self.way.network.members.read()[&self.way.from].clone();
+            self.way.call(peer, Request::Hello(sender.own_hello(&sender.map()))).await?;
+        }
+        self.way.call(peer, request).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hello_that_a_later_one_has_overtaken_is_no_rollback() {
+    let cluster = Cluster::new(3, 0);
+    let way = Way { from: "n2".into(), network: cluster.network.clone() };
+    let peers = Arc::new(Overtaking { way, reached: cluster.reached.clone() });
+    let member = Membership::new(Parts { peers, ..cluster.parts("n2") });
+    cluster.network.members.write().insert("n2".into(), member.clone());
+
+    assert_eq!(member.announce_start(address(2)).await, Ok(()));
 }
 
 #[test]
