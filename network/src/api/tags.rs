@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::crud::{readable, writable};
 use crate::Networks;
+use crate::manager::LAN_TAG;
 use crate::model::{invalid, not_found};
 use crate::store::{self, Persistent};
 
@@ -67,7 +68,13 @@ async fn edit<R: Persistent>(
 ) -> Result<Json<TagList>> {
     let mut db = service.db.write().await?;
     let mut resource: R = writable(&mut db, caller, id, headers).await?;
+    let had_lan_tag = resource.meta().tags.0.contains(LAN_TAG);
     edit.apply(&mut resource.meta_mut().tags.0)?;
+    if resource.meta().tags.0.contains(LAN_TAG) != had_lan_tag {
+        return Err(invalid(format!(
+            "only `kodiak lan enable` and `kodiak lan disable` change the tag {LAN_TAG}"
+        )));
+    }
     store::save(&mut db, &mut resource).await?;
     service.commit(db).await?;
     Ok(Json(TagList { tags: resource.meta().tags.0.clone() }))

@@ -11,13 +11,25 @@ use super::subnets::NewSubnet;
 use super::{Actor, Managed, lan_conflicts};
 use crate::Settings;
 use crate::model::ipam::Range;
-use crate::model::{Cidr, FLOATING_IP, Ip, Meta, NetworkType, Port, Subnet, invalid};
+use crate::model::{Cidr, FLOATING_IP, Ip, Meta, Network, NetworkType, Port, Subnet, invalid};
 use crate::store::{self, ports};
 
-const TAG: &str = "kodiak:lan";
+pub const TAG: &str = "kodiak:lan";
 
 pub fn is_lan(subnet: &Subnet) -> bool {
     subnet.meta.tags.0.contains(TAG)
+}
+
+/// Refuses a change through the API, which the machines' range would not follow.
+pub fn refuse_change(network: &Network, subnet: &Subnet) -> Result<()> {
+    if network.is_external && is_lan(subnet) {
+        return Err(Error::Conflict(format!(
+            "Subnet {} has the machines' range of floating IPs. Change it with `kodiak lan enable`, or remove it with \
+             `kodiak lan disable`.",
+            subnet.id
+        )));
+    }
+    Ok(())
 }
 
 /// Refuses an address of the LAN that would get no traffic.
@@ -64,7 +76,8 @@ pub async fn set_lan(db: &mut Write, settings: &Arc<Settings>, lan: Option<&Lan>
             subnet.allocation_pools.0 = vec![range];
             return store::save(db, &mut subnet).await;
         }
-        super::delete(db, &subnet).await?;
+        store::remove(db, &subnet).await?;
+        store::touch::<Network>(db, &network.id).await?;
     }
     let Some(range) = range else { return Ok(()) };
     let mut meta = Meta::new(&network.meta.project_id, "lan-subnet");

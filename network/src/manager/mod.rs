@@ -30,7 +30,7 @@ use kodiak_service::{Context, Error, Result};
 use serde::de::DeserializeOwned;
 
 pub use defaults::bootstrap;
-pub use lan::{is_lan, set_lan};
+pub use lan::{TAG as LAN_TAG, is_lan, set_lan};
 
 use crate::Settings;
 use crate::model::{Feature, Meta};

@@ -184,6 +184,7 @@ impl Managed for Network {
             delete(db, &floating).await?;
         }
         for subnet in store::subnets_of(db, &[&self.id]).await? {
+            super::lan::refuse_change(self, &subnet)?;
             store::remove(db, &subnet).await?;
         }
         for policy in store::policies_of(db, &[&self.id]).await? {

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::input::{check_list, clearable, nullable, set, set_flag};
 use super::networks::MIN_IPV6_MTU;
 use super::support::require;
-use super::{Actor, Managed, addresses, admit, lan_conflicts, routers, subnet_pools};
+use super::{Actor, Managed, addresses, admit, lan, lan_conflicts, routers, subnet_pools};
 use crate::Settings;
 use crate::model::ipam::{self, Range};
 use crate::model::{
@@ -123,6 +123,9 @@ impl Managed for Subnet {
         set_flag(&mut self.enable_dhcp, request.enable_dhcp);
         let affects_ports = *self != Subnet { meta: self.meta.clone(), ..before.clone() };
         set(&mut self.allocation_pools.0, request.allocation_pools);
+        if affects_ports || self.allocation_pools != before.allocation_pools {
+            lan::refuse_change(&network, self)?;
+        }
         check_support(&actor.settings, self)?;
         check(self)?;
         if self.allocation_pools != before.allocation_pools {
@@ -147,6 +150,9 @@ impl Managed for Subnet {
     }
 
     async fn release(&self, db: &mut Write) -> Result<()> {
+        let network: Network = store::get(db, &self.network_id).await?;
+        lan::refuse_change(&network, self)?;
+
         // Ports lose their SLAAC addresses with the subnet. Any other address keeps it in use.
         for mut port in ports::in_subnet(db, &self.id, if self.uses_slaac() { i64::MAX } else { 1 }).await? {
             if !self.uses_slaac() || port.is_on_router() {
@@ -158,7 +164,6 @@ impl Managed for Subnet {
             store::save(db, &mut port).await?;
         }
 
-        let network: Network = store::get(db, &self.network_id).await?;
         [self.project(), network.project()].into_iter().for_each(kodiak_service::audit::note_changed_project);
         store::touch::<Network>(db, &self.network_id).await
     }
