@@ -289,6 +289,8 @@ fn shared_rules(lan: &Lan) -> String {
         insert rule arp kodiak input iifname "lan" arp saddr ether {is_node} arp saddr ip {range} update @taken {{ arp saddr ip }}
         add chain arp kodiak output {{ type filter hook output priority 0; }}
         add rule arp kodiak output oifname "lan" arp saddr ip @taken drop
+        add set arp kodiak muted {{ type ifname; flags timeout; timeout 60s; }}
+        add rule arp kodiak output oifname @muted drop
         add rule inet kodiak early iifname "lan" ether saddr {is_node} ip saddr {floating} ip daddr {range} accept
         insert rule inet kodiak input ip daddr {floating} drop
         insert rule inet kodiak lan iifname "br-ex" ip daddr {floating} oifname != {{ "br-ex", "lan" }} drop

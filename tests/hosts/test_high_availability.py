@@ -51,6 +51,11 @@ def places(cloud, guest):
     return [machine for machine in cloud.hosts.values() if guest.id in machine.domains()]
 
 
+def responders(address=f"{NETWORK}.200", count=2):
+    command = ["arping", "-b", "-c", str(count), "-I", "datacenter", address]
+    return {word for word in subprocess.run(command, capture_output=True, text=True).stdout.split() if "[" in word}
+
+
 @pytest.fixture(scope="module")
 def guest(cloud):
     booted = cloud.boot_on(active(cloud), cloud.tenant("owner"), "writer", metadata={"HA_Enabled": "True"})
@@ -124,7 +129,9 @@ def test_a_guest_that_was_cut_off_writes_nothing_when_it_returns(cloud, guest):
     move(cloud, guest, machine)
     seconds = assert_recovers(guest, lambda: machine.set_link("down"))
     assert len(places(cloud, guest)) == 2
+    [new_host] = responders(guest.floating_ip)
     machine.set_link("up")
+    assert responders(guest.floating_ip, count=8) == {new_host}
     assert_rejoins(cloud, machine, guest)
     assert not machine.database_is("primary")
     assert seconds < 120
@@ -177,10 +184,6 @@ def test_the_routers_leave_a_machine_whose_daemons_outlive_kodiak(cloud, guest):
     other = next(it for it in cloud.hosts.values() if it is not machine)
     if places(cloud, guest) == [machine]:
         move(cloud, guest, other)
-
-    def responders(address=f"{NETWORK}.200"):
-        command = ["arping", "-b", "-c", "2", "-I", "datacenter", address]
-        return {word for word in subprocess.run(command, capture_output=True, text=True).stdout.split() if "[" in word}
 
     until(lambda: len(responders(guest.floating_ip) - responders()) == 1, "the guest's host to answer ARP")
     synced, [former], [guests_host] = guest.records(), responders(), responders(guest.floating_ip)

@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 pub(super) const TICK: Duration = Duration::from_millis(200);
-const SECOND: u64 = 5;
+pub(super) const SECOND: u64 = 5;
 /// The interval between the probes for an address that is served, or was served recently.
 const PROBE_INTERVAL: u64 = 2 * SECOND;
 /// An address is given up after this many probes in a row without a response.
@@ -142,6 +142,13 @@ impl Claims {
     pub fn contest(&mut self, address: Ipv4Addr) {
         if let Some(claim) = self.served.get_mut(&address) {
             claim.contested.get_or_insert(self.now);
+        }
+    }
+
+    /// Notes that another node has asked whether an address is in use.
+    pub fn defend(&mut self, address: Ipv4Addr) {
+        if let Some(claim) = self.served.get_mut(&address) {
+            claim.next_announcement = self.now;
         }
     }
 
@@ -354,6 +361,16 @@ mod tests {
         assert_eq!(run(&mut claims, SECOND, STANDBY, &[FLOATING])[0], [FLOATING]);
         claims.contest(FLOATING);
         assert_eq!(run(&mut claims, 3 * SECOND, STANDBY, &[FLOATING])[0], [FLOATING]);
+    }
+
+    #[test]
+    fn only_a_node_with_a_current_view_responds_to_a_probe() {
+        for (standing, expected) in [(STANDBY, vec![FLOATING]), (CUT_OFF, Vec::new())] {
+            let mut claims = serving(&[FLOATING]);
+            assert!(run(&mut claims, 2, STANDBY, &[FLOATING])[1].is_empty());
+            claims.defend(FLOATING);
+            assert_eq!(run(&mut claims, 2, standing, &[FLOATING])[1], expected);
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@
 mod arp;
 mod claims;
 mod connect;
+mod isolation;
 pub(crate) mod link;
 mod routes;
 mod shared;

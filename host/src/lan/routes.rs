@@ -27,6 +27,9 @@ const APPLY: &str = r#"
 /// The set does not exist until the firewall knows the LAN.
 const TAKE: &str =
     r#"nft "add element arp kodiak taken { $1 }; delete element arp kodiak taken { $1 }" || true"#;
+/// The element expires, so a node that is stopped while it is muted does not stay so.
+const MUTE: &str = r#"nft "flush set arp kodiak muted; add element arp kodiak muted { lan }" || true"#;
+const UNMUTE: &str = "nft flush set arp kodiak muted 2> /dev/null || true";
 /// If a server returns, old entries would make the packets of its connections invalid.
 const FORGET_CONNECTIONS: &str = r#"
     for address; do
@@ -94,6 +97,11 @@ fn commands(lan: &Lan, served: &BTreeSet<Ipv4Addr>, current: &[Ipv4Net]) -> Stri
 pub(super) async fn take(namespace: &Namespace, addresses: &[Ipv4Addr]) -> Result<()> {
     let listed = addresses.iter().map(Ipv4Addr::to_string).collect::<Vec<_>>().join(", ");
     namespace.script("nft", TAKE, &[&listed]).await.map(drop)
+}
+
+/// Stops the kernel's ARP on the LAN for a minute, or lets it resume.
+pub(super) async fn mute(namespace: &Namespace, is_muted: bool) -> Result<()> {
+    namespace.script("nft", if is_muted { MUTE } else { UNMUTE }, &[]).await.map(drop)
 }
 
 pub(super) async fn forget_connections(namespace: &Namespace, addresses: &[Ipv4Addr]) -> Result<()> {

@@ -12,6 +12,7 @@ use ipnet::Ipv4Net;
 
 use super::arp::{self, Link};
 use super::claims::{Claims, TICK};
+use super::isolation::Isolation;
 use super::{DEVICE, Lan, routes};
 use crate::error::Result;
 use crate::namespace::Namespace;
@@ -29,6 +30,8 @@ const ISOLATION_CHECKS: u32 = 15;
 const OFFER_FILE: &str = "live/floating-ips";
 /// How often the settings, the devices and the routes are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a muted node renews that, in case the firewall's rules were replaced.
+const MUTE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The work for one LAN, one namespace and one pair of devices.
 struct Session<'a> {
@@ -38,6 +41,9 @@ struct Session<'a> {
     inside: Link,
     outside: Link,
     claims: Claims,
+    isolation: Isolation,
+    /// When the kernel's ARP was last muted, while it is.
+    muted: Option<Instant>,
     /// The checks since [`TUNNEL_MARKER`] last responded.
     silent_checks: u32,
     /// What the kernel serves, and the routing table that it then had.
@@ -139,6 +145,7 @@ impl<'a> Session<'a> {
             routes::inward(&table).into_iter().filter(|prefix| was_attached && prefix.prefix_len() == 32);
         let adopted = routed.map(|prefix| prefix.addr()).chain(host.holds_ovn_lease().then_some(lan.first));
         let claims = Claims::new(lan.first, lan.last, adopted);
+        routes::mute(&namespace, false).await?;
         Ok(Session {
             host,
             lan,
@@ -146,6 +153,8 @@ impl<'a> Session<'a> {
             inside,
             outside,
             claims,
+            isolation: Isolation::default(),
+            muted: None,
             silent_checks: 0,
             applied: Default::default(),
         })
@@ -164,7 +173,9 @@ impl<'a> Session<'a> {
 
     async fn tick(&mut self) -> Result<()> {
         self.listen();
-        let actions = self.claims.tick(self.host.standing());
+        let standing = self.host.standing();
+        self.guard_against_partition(standing.is_in_contact).await?;
+        let actions = self.claims.tick(standing);
         if self.claims.served() != self.applied.0 {
             self.apply().await?;
         }
@@ -189,6 +200,29 @@ impl<'a> Session<'a> {
                 }
             });
         }
+        Ok(())
+    }
+
+    async fn guard_against_partition(&mut self, is_in_contact: bool) -> Result<()> {
+        let precautions = self.isolation.tick(is_in_contact);
+        if precautions.probes_lan {
+            self.outside.ask(Ipv4Addr::UNSPECIFIED, self.lan.gateway.unwrap_or(self.lan.first));
+        }
+        if precautions.probes_addresses {
+            self.claims.served().into_iter().for_each(|it| self.outside.ask(Ipv4Addr::UNSPECIFIED, it));
+        }
+
+        let is_current = self.muted.is_none_or(|since| since.elapsed() < MUTE_INTERVAL);
+        if precautions.is_muted == self.muted.is_some() && is_current {
+            return Ok(());
+        }
+        if self.muted.is_none() {
+            tracing::warn!(
+                "this node reaches neither the database nor the LAN, and pauses its ARP until it does"
+            );
+        }
+        routes::mute(&self.namespace, precautions.is_muted).await?;
+        self.muted = precautions.is_muted.then(Instant::now);
         Ok(())
     }
 
@@ -223,8 +257,21 @@ impl<'a> Session<'a> {
             }
         }
         let own = self.lan.mac();
-        let is_other_node = |mac: [u8; 6]| mac != own && mac.starts_with(&arp::NODE_MAC_PREFIX);
-        for packet in self.outside.received().filter(|packet| is_other_node(packet.sender_mac)) {
+        for packet in self.outside.received().filter(|packet| packet.sender_mac != own) {
+            let is_other_node = packet.sender_mac.starts_with(&arp::NODE_MAC_PREFIX);
+            // Any other packet may come from this machine or its guests, which a partition does not cut off.
+            if is_other_node
+                || Some(packet.sender) == self.lan.gateway
+                || self.applied.0.contains(&packet.target)
+            {
+                self.isolation.hear_lan();
+            }
+            if !is_other_node {
+                continue;
+            }
+            if packet.sender.is_unspecified() {
+                self.claims.defend(packet.target);
+            }
             self.claims.contest(packet.sender);
             if packet.sender == self.lan.first {
                 self.host.note_other_gateway();
