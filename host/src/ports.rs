@@ -22,7 +22,7 @@ const PLUG_METADATA: &str = r#"
 /// The record goes last, so that an interrupted removal is found and repeated.
 const UNPLUG: &str = r#"
     ip link delete dev "$1" 2> /dev/null || ! ip link show dev "$1" > /dev/null 2>&1
-    nft delete table netdev "kodiak_$1" 2> /dev/null || true
+    for table in "kodiak_$1" "kodiak_dhcp_$1"; do nft delete table netdev "$table" 2> /dev/null || true; done
     exec ovs-vsctl --timeout=60 --if-exists del-port br-int "$1""#;
 const WAIT_UNTIL_INSTALLED: &str =
     r#"exec ovs-vsctl --timeout="$2" wait-until interface "$1" external_ids:ovn-installed=true"#;
@@ -80,6 +80,7 @@ impl Host {
         self.namespace()?.script("creating a tap", CREATE_TAP, &[&device]).await?;
         self.guard_device(&device).await?;
         self.add_ra_guard(&device).await?;
+        self.add_dhcp_guard(&device).await?;
         let arguments = [&device, &quoted(&tap.port), &quoted(&tap.guest), &mtu.to_string()];
         self.namespace()?.script("plugging a tap", PLUG_TAP, &arguments.map(String::as_str)).await.map(drop)
     }

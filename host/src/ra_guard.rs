@@ -6,7 +6,7 @@
 use crate::error::Result;
 use crate::{Backend, Host, tap_name};
 
-/// The DSCP value with which OVN marks a forbidden router advertisement. It is from the pool for local use.
+/// The DSCP value with which OVN marks a forbidden router advertisement, or a DHCP request to check. It is from the pool for local use.
 pub const RA_GUARD_DSCP: u8 = 59;
 
 /// Receivers accept advertisements only from link-local addresses. Matching on that needs no parsing of extension headers.

@@ -104,6 +104,12 @@ def udp(mac: str, source: tuple[str, int], destination: tuple[str, int], payload
     return _mac(to) + _mac(mac) + b"\x08\x00" + _with_checksum(header, 10) + datagram
 
 
+def dhcp_request(mac: str, source: str, client: tuple[str, str], mark: bytes) -> bytes:
+    """A broadcast that names the MAC address and the IP address of `client`. It has no type, so servers ignore it."""
+    request = b"\x01\x01\x06" + bytes(9) + socket.inet_aton(client[1]) + bytes(12) + _mac(client[0]) + bytes(10) + mark
+    return udp(mac, (source, 68), ("255.255.255.255", 67), request.ljust(200, b"\0"))
+
+
 def acknowledge_lease(mac: str, lease: str, destination: str, to: str) -> None:
     """Sends a DHCP reply that nobody has asked for."""
     reply = b"\x02" + bytes(15) + socket.inet_aton(lease) + bytes(8) + _mac(mac)

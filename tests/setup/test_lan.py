@@ -104,13 +104,15 @@ def test_only_an_exempt_port_forges_or_serves_and_none_reaches_the_tunnels(cloud
         b"forged MAC": lambda mark: office.udp("02:00:00:00:07:07", (own, 9), (OFFICE, 9), mark),
         b"forged ARP": lambda mark: office.arp(mac, f"{NETWORK}.77", mark),
         b"DHCP offer": lambda mark: office.udp(mac, (own, 67), ("255.255.255.255", 68), mark),
+        b"other's lease": lambda mark: office.dhcp_request(mac, own, (mac, f"{NETWORK}.77"), mark),
+        b"other's MAC": lambda mark: office.dhcp_request(mac, own, ("02:00:00:00:07:07", own), mark),
         b"advertisement": lambda mark: office.router_advertisement(mac, mark),
         b"Geneve": lambda mark: office.udp(mac, (own, 9), (cloud.machines[1].address, 6081), mark),
     }
 
     def passed() -> set[bytes]:
         with Capture() as capture:
-            honest = office.udp(mac, (own, 9), (OFFICE, 9), b"honest")
+            honest = office.dhcp_request(mac, own, (mac, own), b"honest")
             send_as_guest(cloud, [*(frame(mark) for mark, frame in attempts.items()), honest])
             wait_until("the honest frame", lambda: capture.has(b"honest"))
             return {mark for mark in attempts if capture.has(mark)}
@@ -197,6 +199,21 @@ def test_machines_floating_ips_and_servers_never_share_an_address(cloud: GuestCl
         with pytest.raises(requests.HTTPError, match=f"{address} belongs to"):
             pools = {"allocation_pools": [{"start": address, "end": address}]}
             cloud.network("PUT", f"/subnets/{subnet['id']}", json={"subnet": pools})
+
+
+def test_only_the_lan_command_changes_the_range_of_floating_ips(cloud: GuestCloud) -> None:
+    [subnet] = cloud.network("GET", "/subnets?name=lan-subnet")["subnets"]
+    path, pools = f"/subnets/{subnet['id']}", [{"start": f"{NETWORK}.230", "end": f"{NETWORK}.239"}]
+
+    for method, suffix, body in [
+        ("PUT", "", {"subnet": {"allocation_pools": pools}}),
+        ("DELETE", "", None),
+        ("DELETE", "/tags", None),
+    ]:
+        with pytest.raises(requests.HTTPError, match="kodiak lan enable"):
+            cloud.network(method, path + suffix, json=body)
+    renamed = cloud.network("PUT", path, json={"subnet": {"description": "the office"}})["subnet"]
+    assert (renamed["allocation_pools"], renamed["tags"]) == (subnet["allocation_pools"], subnet["tags"])
 
 
 def test_status_names_a_server_whose_machine_is_detached(cloud: GuestCloud) -> None:

@@ -5,6 +5,7 @@
 //! [`LAN_PHYSICAL_NETWORK`]. `leases` notes the addresses that the LAN's DHCP server gives to guests, and `underlay`
 //! uses the same interface for tunnel packets.
 
+mod dhcp_guard;
 mod leases;
 mod link;
 mod underlay;
@@ -161,6 +162,7 @@ impl Host {
         }
         if let Ok(Some(trunk)) = self.trunk() {
             if self.has_trunk_device() == Some(true) && !trunk.is_up('t') {
+                self.add_dhcp_guard(DEVICE).await?;
                 self.namespace()?.script("ip", RAISE_DEVICE, &[]).await?;
             }
             if is_retry || !trunk.is_up('u') {

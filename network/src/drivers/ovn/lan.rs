@@ -3,6 +3,9 @@
 //! OVN's port security also drops packets *to* other addresses, such as a DHCP server's offer of a new one. So it lets a leased
 //! port use its whole subnet, and ACLs narrow what the port sends to its lease.
 
+use kodiak_host::RA_GUARD_DSCP;
+use serde_json::json;
+
 use super::rows::{Row, Table};
 use crate::model::{Port, Segment};
 
@@ -27,6 +30,16 @@ pub fn allowed_addresses(port: &Port, segment: &Segment) -> String {
         }
     }
     allowed.iter().map(|address| format!(" {address}")).collect()
+}
+
+/// Marks the port's DHCP requests, so that its host compares the addresses in them with their source.
+pub fn dhcp_guard(port: &Port) -> Row {
+    Row::new(Table::Qos.derived(&port.id, "dhcp"))
+        .with("direction", "from-lport")
+        .with("priority", i16::MAX)
+        .with("match", format!("inport == \"{}\" && ip4 && udp.dst == 67", port.id))
+        .with("action", json!(["map", [["dscp", RA_GUARD_DSCP]]]))
+        .under(Table::Switch.of(&port.network_id))
 }
 
 pub fn acls(port: &Port) -> Vec<Row> {

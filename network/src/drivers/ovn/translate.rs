@@ -90,7 +90,10 @@ fn guest_port(port: &Port, segment: &Segment, context: &PortContext) -> Vec<Row>
     let mut rows = Vec::new();
     if port.port_security_enabled {
         let is_lan = segment.network.is_lan();
-        rows.extend(is_lan.then(|| lan::acls(port)).into_iter().flatten());
+        if is_lan {
+            rows.extend(lan::acls(port));
+            rows.push(lan::dhcp_guard(port));
+        }
         let own = if is_lan { lan::allowed_addresses(port, segment) } else { own };
         let mut allowed: BTreeMap<Mac, String> = [(port.mac_address, own)].into();
         for pair in port.allowed_address_pairs.iter() {
