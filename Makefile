@@ -411,6 +411,10 @@ bench-hosts: build ## Measure a control node with 1,000 simulated hosts and 10,0
 bench-deletes: build ## Measure listings behind tombstones and deletes of versions on three nodes (ARGS="--before OTHER-KODIAK")
 	@$(ENV) bench/cluster/run "$$CARGO_TARGET_DIR/release" --deletes --loopback $(ARGS)
 
+bench-slow: build ## Measure PUTs, GETs and volume flushes beside a slow disk and a slow node
+	@scripts/packages postgresql
+	@$(ENV) scripts/postgres "$$(scripts/clients)/bin/python" bench/cluster/slow.py "$$CARGO_TARGET_DIR/release/kodiak" $(ARGS)
+
 bench-failover: build ## Measure the outage after one of three machines loses power, and false failovers under load (needs root)
 	@scripts/packages $(FAILOVER_PACKAGES)
 	@$(ENV) scripts/isolated "$$(scripts/clients)/bin/python" bench/cluster/failover.py "$$CARGO_TARGET_DIR/release/kodiak" $(ARGS)

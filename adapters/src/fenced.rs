@@ -32,6 +32,10 @@ kodiak_storage_api::relay!(Fenced, pass, {
         self.node.device(name)
     }
 
+    fn latency(&self, device: DeviceIndex) -> Option<Arc<kodiak_storage_api::Latency>> {
+        self.node.latency(device)
+    }
+
     fn cached_directory(&self, device: DeviceIndex, key: DirectoryKey) -> Option<Arc<Directory>> {
         self.node.cached_directory(device, key).filter(|_| self.gate.epoch() == self.epoch)
     }

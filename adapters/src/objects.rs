@@ -59,18 +59,16 @@ impl Inside {
 
     /// Stores an object, or fails with [`Error::Conflict`] if the condition does not hold.
     pub async fn put_if(&self, name: &str, bytes: Bytes, condition: Precondition) -> Result<()> {
-        let mut upload = self.store.upload(self.path(name), self.policy().await?, false).with_own_etag();
-        upload.write(bytes).await.map_err(failed)?;
-        let staged = upload.finish().await.map_err(failed)?;
+        let upload = self.store.upload(self.path(name), self.policy().await?, false).with_own_etag();
         // Their names say what is in them.
         let etag = Some(name.rsplit('/').next().unwrap_or(name).to_owned());
         let object =
             NewObject { content_type: "application/octet-stream".into(), etag, ..NewObject::default() };
-        match self.store.commit(staged, object, condition).await {
+        match self.store.put_internal(upload, bytes, object, condition).await {
             Err(StoreError::PreconditionFailed) => {
                 Err(Error::Conflict(format!("Object {name} has changed.")))
             }
-            committed => committed.map(drop).map_err(failed),
+            committed => committed.map_err(failed),
         }
     }
 

@@ -253,6 +253,7 @@ pub fn apply_around(
             rings::settle_rings(&mut next, moment)?;
         }
         Change::Rebalance => {
+            rings::prefer_zones(&mut next)?;
             if rings::settle_rings(&mut next, moment)? == 0 {
                 return Ok(None);
             }

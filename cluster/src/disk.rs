@@ -4,6 +4,7 @@
 //! disk and in the node's own folder: a disk that knows another last start was put back from a backup, or was started
 //! somewhere else meanwhile.
 
+mod hang;
 mod standalone;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use kodiak_storage_api::checked_json;
 use serde::{Deserialize, Serialize};
 
 use crate::{BootId, ClusterId, DiskId, file};
+pub use hang::unless_hung;
 
 /// Name of the file in a device's folder.
 pub const IDENTITY: &str = "identity";
@@ -410,7 +412,8 @@ impl Disks {
     fn read_identity(&self, slot: &Slot) -> Result<Identity, DiskError> {
         let (device, path) = (slot.device.clone(), slot.path.clone());
         let file = path.join(IDENTITY);
-        let text = match std::fs::read(&file) {
+        let own = file.clone();
+        let text = match unless_hung(&path, move || std::fs::read(own)) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return Err(DiskError::Missing { device, path });
@@ -453,7 +456,9 @@ impl Disks {
         };
         let path = slot.path.join(IDENTITY);
         let text = serde_json::to_vec_pretty(&identity).map_err(std::io::Error::other);
-        let written = text.and_then(|text| file::replace(&path, &checked_json::with_checksum(text)));
+        let own = path.clone();
+        let written =
+            unless_hung(&slot.path, move || file::replace(&own, &checked_json::with_checksum(text?)));
         written.map_err(|source| DiskError::Io { path, source })
     }
 

@@ -125,7 +125,11 @@ pub fn wanted(placement: &Placement) -> Vec<Wanted> {
 }
 
 /// Counts the partitions with too few usable devices. `is_usable` takes a node name and a device name.
-pub fn partitions_without_quorum(placement: &Placement, is_usable: impl Fn(&str, &str) -> bool) -> usize {
+pub fn partitions_without_quorum(
+    placement: &Placement,
+    emptied: &[Tree],
+    is_usable: impl Fn(&str, &str) -> bool,
+) -> usize {
     let count = |wanted: &Wanted| {
         let lacks_quorum = |partition: &Partition| {
             let replicas = wanted.ring.primaries(*partition).take(wanted.replicas);
@@ -133,7 +137,7 @@ pub fn partitions_without_quorum(placement: &Placement, is_usable: impl Fn(&str,
         };
         wanted.ring.all_partitions().filter(lacks_quorum).count()
     };
-    wanted(placement).iter().map(count).sum()
+    wanted(placement).iter().filter(|it| !emptied.contains(&it.tree)).map(count).sum()
 }
 
 /// How many of the largest groups can go while `needed` replicas remain.

@@ -57,6 +57,7 @@ codes! {
     NODE_CUT_OFF = "node-cut-off", Degraded;
     DEVICE_FAILED = "device-failed", Degraded;
     DEVICE_ROLLED_BACK = "device-rolled-back", Degraded;
+    DEVICE_SLOW = "device-slow", Degraded;
     DEVICE_FULL = "device-full", Degraded;
     NO_INODES = "no-inodes", Degraded;
     BACKFILL_STALLED = "backfill-stalled", Degraded;
@@ -92,6 +93,7 @@ codes! {
     NODE_PROBLEM = "node-problem", Degraded;
     STATE_UNKNOWN = "state-unknown", Degraded;
     NO_REDUNDANCY = "no-redundancy", Unprotected;
+    ZONE_UNPROTECTED = "zone-unprotected", Unprotected;
     LOCAL_VOLUMES = "local-volumes", Unprotected;
     LOCAL_STATE = "local-state", Unprotected;
     LOCAL_SERVER_DISKS = "local-server-disks", Unprotected;

@@ -14,7 +14,7 @@ use kodiak_cluster::NewPolicy;
 use kodiak_cluster::change::{ClassChange, RecordCount, ReplicaCount};
 use kodiak_cluster::message::DeviceRoom;
 use kodiak_proxy::store::Finding;
-use kodiak_storage_api::Holding;
+use kodiak_storage_api::{Holding, Tree};
 use kodiak_storage_node::DeviceSettings;
 use kodiak_storage_node::repair::survey::{Scope, Survey};
 use serde::de::DeserializeOwned;
@@ -46,6 +46,8 @@ pub enum Request {
     Transfers,
     /// The result is the report of each unfinished bucket move.
     Moves,
+    /// The result is the index of each weak policy that is known to hold no blocks.
+    EmptiedPolicies,
     /// The result is an `Inspection` without its findings, which come before it.
     Check { deep: bool },
     /// The result is [`Contents`].
@@ -127,6 +129,9 @@ pub struct Status {
     /// A survey of the whole cluster. The caller adds it to the status of one node.
     #[serde(skip)]
     pub survey: Option<Survey>,
+    /// The block trees that are known to be empty. The caller adds them to the status of one node.
+    #[serde(skip)]
+    pub emptied: Vec<Tree>,
 }
 
 /// What decides which replica counts must be raised.
@@ -197,6 +202,7 @@ pub fn ask_with_findings<T: DeserializeOwned>(
         | Request::Facts
         | Request::Transfers
         | Request::Moves
+        | Request::EmptiedPolicies
         | Request::Contents
         | Request::Stock => Some(STATUS_TIMEOUT),
         Request::PendingSettings | Request::Record { .. } => Some(RECORD_TIMEOUT),

@@ -120,13 +120,14 @@ async fn perform(
             let holdings = tokio::task::spawn_blocking(move || node.holdings()).await??;
             let rings = running.inventory.lock().rings.clone();
             let devices = member::rooms(&running.node);
-            json!(Status { devices, holdings, report: running.report(), rings, survey: None })
+            json!(Status { devices, holdings, report: running.report(), rings, ..Status::default() })
         }
         Request::Survey(scope) => json!(running.probe.survey(&scope).await),
         Request::Stock => json!(running.stock().await?),
         Request::Facts => json!(running.facts().await),
         Request::Transfers => crate::health::Transfers::reports(&running.losses.store).await?,
         Request::Moves => json!(crate::health::moves::reports(&running.losses.store).await?),
+        Request::EmptiedPolicies => json!(emptied_policies(devices).await),
         Request::Check { deep } => check(stream, running, deep).await?,
         Request::Contents => json!(contents(devices).await?),
         Request::Checkpoint => {
@@ -181,6 +182,11 @@ async fn confirm_cleanup(running: &RunningNode, user: &str) -> Result<Vec<Confir
     let confirmed = running.confirm_cleanup().await;
     audit::record_command(user, ("ConfirmCleanup", String::new()), confirmed.as_ref().map(|_| true)).await;
     confirmed
+}
+
+async fn emptied_policies(Devices { store, .. }: &Devices<'_>) -> Vec<u16> {
+    let policies = timeout(LOOKUP_TIMEOUT, store.emptied_policies()).await.unwrap_or_default();
+    policies.into_iter().map(|policy| policy.0).collect()
 }
 
 async fn contents(Devices { store, .. }: &Devices<'_>) -> Result<Contents> {

@@ -32,11 +32,11 @@ fn done_bytes(report: &MoveReport) -> u64 {
 
 /// How far an unfinished move has come, in words.
 pub fn progress(report: &MoveReport) -> String {
-    if report.pass > 1 && report.error.is_none() {
+    if report.pass > 1 && report.error.is_none() && !report.paused {
         return format!("looking for remaining objects, pass {}", report.pass);
     }
     let percent = (u128::from(done_bytes(report)) * 100).checked_div(report.total_bytes.into());
-    format!("{}% done", percent.unwrap_or(0))
+    format!("{}% done{}", percent.unwrap_or(0), if report.paused { ", paused" } else { "" })
 }
 
 pub struct Client {
@@ -67,18 +67,30 @@ impl Client {
         self.call("start", json!({ "bucket": bucket, "to": to, "rate": rate }))
     }
 
+    pub fn set_paused(&self, bucket: &str, is_paused: bool) -> Result<MoveReport> {
+        self.call(if is_paused { "pause" } else { "resume" }, json!({ "bucket": bucket }))
+    }
+
+    /// The account and the name of each container with images, volumes, backups or the audit trail.
+    pub fn internal_containers(&self) -> Result<Vec<(String, String)>> {
+        self.call("internal", json!({}))
+    }
+
     /// The last move of one bucket, or all unfinished ones.
     pub fn reports(&self, bucket: Option<&str>) -> Result<Vec<MoveReport>> {
         self.call("status", json!({ "bucket": bucket }))
     }
 
-    /// Waits for the end of a move, and shows its progress and its errors on standard error.
+    /// Waits until a move ends or is paused, and shows its progress and its errors on standard error.
     pub fn follow(&self, mut report: MoveReport) -> Result<MoveReport> {
         let bar = Progress::new("Moving MiB", report.total_bytes / MIB);
         let begun = Instant::now();
         let mut last_response = begun;
         let mut shown = None;
         while !report.finished {
+            if report.paused {
+                return Ok(report);
+            }
             bar.set(done_bytes(&report) / MIB, report.total_bytes / MIB);
             std::thread::sleep((begun.elapsed() / 10).clamp(MIN_INTERVAL, MAX_INTERVAL));
 

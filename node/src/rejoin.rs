@@ -75,6 +75,20 @@ impl Rejoin {
 
         self.set_waiting(Some(BEHIND));
         sleep(WRITES_IN_FLIGHT).await;
+        // Under load the comparison can keep finding new writes that are still on their way.
+        let has_copied_everything = self.running.node.begin_catch_up();
+        let until_copied = async {
+            while !has_copied_everything() {
+                sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            () = until_copied => {}
+            () = self.until_nothing_is_missing() => {}
+        }
+    }
+
+    async fn until_nothing_is_missing(&self) {
         loop {
             let begun = Instant::now();
             if self.has_caught_up().await {

@@ -19,6 +19,7 @@ mod error;
 mod fragment;
 pub mod jobs;
 mod key;
+mod latency;
 #[cfg(feature = "testing")]
 pub mod memory;
 mod node;
@@ -51,6 +52,7 @@ pub use erasure::{Codec, ErasureCode, ErasureCodeError, MAX_FRAGMENTS};
 pub use error::NodeError;
 pub use fragment::{BlockChecksums, FragmentRead, StoredFragment};
 pub use key::{BlockKey, DataId, DirectoryKey, ObjectKey, ObjectPath, PathError};
+pub use latency::{Access, Latency, Sample, Stopwatch};
 pub use node::{
     BlockWrite, DeviceIndex, Health, ObjectWrite, RowDurability, RowTarget, StorageNode, StoredVersion, Work,
     WorkId, WorkItem, WorkKind,
@@ -58,7 +60,7 @@ pub use node::{
 pub use notes::{Note, NoteReply, Notes};
 pub use pending::Pending;
 pub use placement::{
-    Map, Mode, Nodes, Placement, PlacementError, Policy, Protection, Replica, STAND_INS, Seat,
+    Map, MappedDevice, Mode, Nodes, Placement, PlacementError, Policy, Protection, Replica, STAND_INS, Seat,
 };
 pub use policies::{Policies, PolicyLabel, check_policy_name};
 pub use record::{Extent, Layout, ObjectRecord, Version};

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     BlockChecksums, BlockInfo, BlockKey, Digest, Directory, DirectoryInfo, DirectoryKey, DirectoryWrite,
-    Extent, FragmentRead, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply, ObjectKey,
+    Extent, FragmentRead, Item, ItemCopy, ItemKey, Latency, ListQuery, NodeError, Note, NoteReply, ObjectKey,
     ObjectPath, Page, Partition, Partitions, PolicyIndex, Promise, Row, ScanPage, ScanQuery, Stamp,
     Timestamp, Tree, Version,
 };
@@ -219,6 +219,11 @@ pub trait StorageNode: Send + Sync + 'static {
     /// How soon it can be expected to answer: readers ask the better ones first.
     fn health(&self) -> Health {
         Health::Local
+    }
+
+    /// How long a device takes to respond to this process, if that is measured.
+    fn latency(&self, _device: DeviceIndex) -> Option<Arc<Latency>> {
+        None
     }
 
     /// Whether a write of this process may have missed the node since the last call.

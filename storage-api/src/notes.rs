@@ -54,6 +54,8 @@ pub enum Note {
     CatchUp,
     /// Asks for the totals of the versions that a container's entries link to, which are the current ones.
     CurrentVersions(DirectoryKey),
+    /// Whether the device can take so many bytes of a background copy, and still keep some space for clients.
+    HasSpaceForCopy(u64),
 }
 
 /// The response to a [`Note`].
@@ -136,6 +138,7 @@ impl Notes {
             | Note::Chosen(_)
             | Note::IsChosen(..)
             | Note::CatchUp
+            | Note::HasSpaceForCopy(_)
             | Note::CurrentVersions(_) => {
                 return None;
             }

@@ -1,6 +1,6 @@
 //! From names to the replicas that hold them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use kodiak_ring::{Partition, Partitions, Place, PlacementKey, PolicyIndex, Ring};
@@ -174,6 +174,21 @@ pub struct Seat {
     pub zone: u32,
     /// Whether the ring gives it the partition.
     pub primary: bool,
+}
+
+/// A device of a [`Map`].
+#[non_exhaustive]
+pub struct MappedDevice<'a> {
+    /// The name of its node.
+    pub node: &'a str,
+    /// Its name.
+    pub name: &'a str,
+    /// Its region.
+    pub region: u32,
+    /// Its class, if it has one.
+    pub class: Option<&'a str>,
+    /// The way to it.
+    pub replica: &'a Replica,
 }
 
 /// Which devices count as handoffs.
@@ -432,6 +447,28 @@ impl Map {
         let placed = self.ring_of(tree).ok()?;
         let id = placed.devices.iter().position(|device| device.as_ref().is_some_and(|it| it.is(replica)))?;
         placed.ring.devices().find(|device| device.id as usize == id).map(|device| device.name.as_str())
+    }
+
+    /// The devices of all rings, each once.
+    pub fn all_devices(&self) -> impl Iterator<Item = MappedDevice<'_>> {
+        let mut found = BTreeMap::new();
+        let policies = self.objects.iter().map(|policy| &policy.placed);
+        for PlacedRing { ring, devices, .. } in [&self.accounts, &self.containers].into_iter().chain(policies)
+        {
+            for device in ring.devices() {
+                let Some(Some(replica)) = devices.get(device.id as usize) else { continue };
+                let (node, name, class) =
+                    (device.node.as_str(), device.name.as_str(), ring.classes().of(device));
+                found.entry((node, name)).or_insert(MappedDevice {
+                    node,
+                    name,
+                    region: device.region,
+                    class,
+                    replica,
+                });
+            }
+        }
+        found.into_values()
     }
 
     /// Whether there is no other node than that of whoever has this map.

@@ -61,6 +61,14 @@ impl Protection {
         // A majority of an even count survives no more than that of the odd count below. A pair at least keeps the data.
         if records > 2 && records.is_multiple_of(2) { records - 1 } else { records }
     }
+
+    /// Whether a policy with this protection and `own` replicas survives more than blocks in so many `replicas`.
+    ///
+    /// A read needs only one replica of a block, so three match a code with two parity fragments. Their records do not.
+    pub fn outlasts_blocks(self, own: usize, replicas: usize) -> bool {
+        let is_matched = matches!(self, Protection::Erasure(code) if replicas >= 3 && replicas > code.fragments() - code.data());
+        !is_matched && self.equivalent_replicas(own) > replicas
+    }
 }
 
 impl Policy {

@@ -8,15 +8,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kodiak_storage_api::{
     BlockChecksums, BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, Directory, DirectoryChange,
-    DirectoryInfo, DirectoryKey, DirectoryWrite, FragmentRead, Item, ItemCopy, ItemKey, ListQuery, NodeError,
-    Note, NoteReply, Notes, ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability,
-    ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    DirectoryInfo, DirectoryKey, DirectoryWrite, FragmentRead, Item, ItemCopy, ItemKey, Latency, ListQuery,
+    NodeError, Note, NoteReply, Notes, ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row,
+    RowDurability, ScanPage, ScanQuery, Share, StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem,
+    WorkKind,
 };
 
 use crate::account_container::directories::Fence;
 use crate::account_container::listing::{self, Prefixes};
 use crate::engine::deadline::Purpose;
 use crate::engine::device::Device;
+use crate::engine::disk::Space;
 use crate::engine::group::Request;
 use crate::engine::needle::Forgotten;
 use crate::engine::work;
@@ -53,6 +55,14 @@ fn due_work(
     // A client that deletes to free space should not wait for it.
     let at_once = kind == WorkKind::Free && device.is_short_of_room();
     work::next(device, kind, if at_once { u64::MAX } else { now }, limit, after)
+}
+
+/// Whether the last measurement leaves no doubt that a copy fits. Otherwise the writer measures again.
+fn has_ample_space(device: &Device, bytes: u64) -> bool {
+    /// More than a device writes between two measurements.
+    const MARGIN: u64 = 1 << 30;
+    let fits = |space: Space| device.reserve.admits_copy(bytes.saturating_add(MARGIN), space);
+    device.folder.last_space().is_some_and(fits)
 }
 
 fn has_lost_records(device: &Device) -> NodeError {
@@ -123,6 +133,10 @@ impl StorageNode for Node {
         self.devices.named(name).map(|slot| slot.index)
     }
 
+    fn latency(&self, device: DeviceIndex) -> Option<Arc<Latency>> {
+        self.devices.slot(device).ok().map(|slot| slot.health.latency.clone())
+    }
+
     async fn write_object(&self, index: DeviceIndex, write: ObjectWrite) -> Result<(), NodeError> {
         let device = self.at(index)?;
         device.courtesy.client();
@@ -172,6 +186,11 @@ impl StorageNode for Node {
         match note {
             Note::CatchUp => {
                 device.shared.health.request_catch_up();
+                Ok(NoteReply::Yes)
+            }
+            Note::HasSpaceForCopy(bytes)
+                if device.shared.health.is_ok() && has_ample_space(&device, bytes) =>
+            {
                 Ok(NoteReply::Yes)
             }
             Note::IsChosen(key, ballot) => {

@@ -258,6 +258,10 @@ impl Node {
             watchdog: None,
             damaged: false,
         };
+        let failed = |source| OpenError::Io { device: "all".into(), source };
+        let thread = std::thread::Builder::new().name("watchdog".into());
+        node.watchdog =
+            Some((watchdog, thread.spawn(move || monitor::watchdog(&watched, &unwatched)).map_err(failed)?));
         let started = opener.start(disk, on_failure)?;
         node.damaged = started.damaged;
         tracing::info!(
@@ -269,13 +273,7 @@ impl Node {
         let settings = opener.context.settings.clone();
         node.spawn("maintenance", move || maintenance.run(&settings, &stopped, started.needles > 0))
             .and_then(|()| node.devices.slots().try_for_each(|slot| node.monitor(slot.index)))
-            .and_then(|()| {
-                std::thread::Builder::new()
-                    .name("watchdog".into())
-                    .spawn(move || monitor::watchdog(&watched, &unwatched))
-            })
-            .map(|thread| node.watchdog = Some((watchdog, thread)))
-            .map_err(|source| OpenError::Io { device: "all".into(), source })?;
+            .map_err(failed)?;
         Ok(Arc::new(node))
     }
 
@@ -377,6 +375,11 @@ impl Node {
         let mut reached = self.reached.lock();
         *reached = lasting.map(|lasting| lasting.ceiling.reached_durably()).fold(*reached, Ord::max);
         *reached
+    }
+
+    /// The free space above the reserve that background copies leave to clients, on a file system of `total` bytes.
+    pub fn headroom_of(total: u64) -> u64 {
+        crate::engine::reserve::Reserve::headroom(total)
     }
 
     /// Room of the devices.

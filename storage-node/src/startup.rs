@@ -1,5 +1,7 @@
 //! Opening devices: at start-up, and again after an index has stopped accepting writes.
 
+mod hang;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,7 +9,7 @@ use std::sync::atomic::Ordering;
 use kodiak_storage_api::{Clock, Tree};
 use parking_lot::Mutex;
 
-use crate::engine::device::{Context, Found, Lasting};
+use crate::engine::device::{Context, Device, Found, Lasting};
 use crate::engine::devices::{Devices, Slot};
 use crate::engine::disk::Disk;
 use crate::engine::folder::Folder;
@@ -56,31 +58,36 @@ impl Opener {
         }
     }
 
-    /// Opens every device that is not marked as out, replays its log and starts its writer.
-    pub fn start(&self, disk: &Arc<dyn Disk>, on_failure: OnFailure) -> Result<Started, OpenError> {
+    /// Opens every device that is not marked as out, replays its log and starts its writer. A disk that hangs
+    /// counts as a failure, so the watchdog must be running.
+    pub fn start(
+        self: &Arc<Self>,
+        disk: &Arc<dyn Disk>,
+        on_failure: OnFailure,
+    ) -> Result<Started, OpenError> {
         let slots: Vec<&Slot> = self.context.devices.slots().collect();
         index::provide_threads(slots.len());
         let mut failures = Failures { slots: &slots, on_failure, first: None };
         let mut folders = Vec::new();
         for (number, slot) in failures.slots.iter().enumerate().filter(|(_, slot)| slot.health.is_ok()) {
-            match Folder::open(&slot.settings, disk.clone(), slot.health.clone()) {
+            match hang::open_folder(slot, disk.clone()) {
                 Ok(folder) => folders.push((number, Arc::new(folder))),
                 Err(error) => failures.add(number, error)?,
             }
         }
         let mut recovered = self.recover(&folders);
         // An index whose damage showed only during the replay is rebuilt by a second attempt.
-        if folders.iter().any(|(_, folder)| index::is_damaged(&folder.index_path())) {
+        if folders.iter().any(|(_, folder)| hang::has_damaged_index(folder)) {
             drop(recovered);
             recovered = self.recover(&folders);
         }
         let mut started = Started::default();
-        for ((number, _), found) in folders.iter().zip(recovered) {
+        for ((number, folder), found) in folders.iter().zip(recovered) {
             let device = found.and_then(|found| {
                 started.needles += found.replayed.needles;
                 started.damaged |= found.replayed.damaged + found.replayed.lost > 0;
-                let lasting = found.lasting()?;
-                found.start(&self.context, lasting)
+                let opener = self.clone();
+                hang::unless_hung(std::slice::from_ref(folder), move || opener.start_found(found))?
             });
             match device {
                 Ok(device) => failures.slots[*number].install(device),
@@ -91,10 +98,22 @@ impl Opener {
         failures.finish().map(|()| started)
     }
 
-    fn recover(&self, folders: &[(usize, Arc<Folder>)]) -> Vec<Result<Found, OpenError>> {
-        let found = parallel::map(folders, |(number, folder)| self.find(*number, folder));
-        let shared: Vec<&Shared> = found.iter().flatten().map(|found| &*found.shared).collect();
-        let mut failures = rows::exchange(&shared);
+    fn start_found(&self, found: Found) -> Result<Device, OpenError> {
+        let lasting = found.lasting()?;
+        let device = found.start(&self.context, lasting)?;
+        // The start has gone on without it, and its writer would keep the index locked.
+        if device.folder.health.failure() == Some(Failure::Out) {
+            device.stop();
+        }
+        Ok(device)
+    }
+
+    fn recover(self: &Arc<Self>, folders: &[(usize, Arc<Folder>)]) -> Vec<Result<Found, OpenError>> {
+        let mut found = parallel::map(folders, |(number, folder)| {
+            let (opener, number, own) = (self.clone(), *number, folder.clone());
+            hang::unless_hung(std::slice::from_ref(folder), move || opener.find(number, &own))?
+        });
+        let mut failures = hang::exchange_rows(folders, &mut found);
         let checked = found.into_iter().map(|found| {
             let found = found?;
             match failures.remove(&found.shared.number) {
@@ -218,7 +237,10 @@ impl Failures<'_> {
             OpenError::Io { source, .. } => source.to_string(),
             OpenError::Index { message, .. } => message.clone(),
         };
-        let reason = format!("cannot be opened ({cause}). {}", crate::engine::advice_for(&cause));
+        let reason = match self.slots[number].health.deadline.is_hung() {
+            true => hang::REASON.to_owned(),
+            false => format!("cannot be opened ({cause}). {}", crate::engine::advice_for(&cause)),
+        };
         self.slots[number].health.fail(Failure::Out, reason);
         self.first.get_or_insert(error);
         Ok(())

@@ -14,7 +14,7 @@ DEFAULT_SETTINGS: Settings = {"storage": {"allocate_step": 1 << 20}, "storage.re
 
 
 class Cluster:
-    """Nodes named n1, n2, ..., each in a zone of its own. It can be indexed and unpacked like a list of them.
+    """Nodes named n1, n2, ..., by default each in its own zone. It can be indexed and unpacked like a list of them.
 
     `new_node` creates each node, and its owner ends them. `init` has further options for `kodiak cluster init`, whose
     default is three replicas. `settings` are written to the kodiak.toml of every node.
@@ -49,7 +49,8 @@ class Cluster:
         node = self._new_node(f"n{number}")
 
         devices = () if "--device" in options else ("--devices", self._devices)
-        options = (*devices, "--zone", number, *options)
+        zone = () if "--zone" in options else ("--zone", number)
+        options = (*devices, *zone, *options)
         if self.nodes:
             node.join(self._running_node(), *options)
         else:

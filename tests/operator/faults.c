@@ -1,6 +1,8 @@
 /* Preloaded into a node. The symlinks in $FAULTS switch faults on, and can be replaced atomically:
  *   clock -> SECONDS   shifts the wall clock
- *   hang -> PREFIX     blocks reads and syncs of the files below a path
+ *   hang -> PREFIX     blocks reads and syncs of the files below a path, after the first `healthy -> COUNT` of them
+ *   slow -> PREFIX     delays each of those by `delay -> MICROSECONDS`
+ *   sync -> MICROSECONDS   delays every sync
  *   bad -> FILE        fails reads of the 4 KiB page of that file which holds `offset -> BYTES` with EIO
  *   full -> PREFIX     fails renames and in-place updates below a path with ENOSPC */
 #define _GNU_SOURCE
@@ -30,10 +32,18 @@ static int affects(const char *fault, const char *path) {
     return target(getenv("FAULTS"), fault, prefix) && strncmp(path, prefix, strlen(prefix)) == 0;
 }
 
+static long value_of(const char *name) {
+    char value[PATH_MAX];
+    return target(getenv("FAULTS"), name, value) ? atol(value) : 0;
+}
+
 static void await_disk(int file) {
+    static _Atomic long calls;
     char number[16], path[PATH_MAX];
     snprintf(number, sizeof number, "%d", file);
     target("/proc/self/fd", number, path);
+    if (affects("slow", path)) usleep(value_of("delay"));
+    if (affects("hang", path) && calls++ < value_of("healthy")) return;
     while (affects("hang", path)) usleep(50000);
 }
 
@@ -60,10 +70,16 @@ ssize_t pread64(int file, void *buffer, size_t size, off64_t offset) {
     return -1;
 }
 
-int fsync(int file) {
+static int synchronize(int call, int file) {
+    long delay = value_of("sync");
+    if (delay) usleep(delay);
     await_disk(file);
-    return syscall(SYS_fsync, file);
+    return syscall(call, file);
 }
+
+int fsync(int file) { return synchronize(SYS_fsync, file); }
+
+int fdatasync(int file) { return synchronize(SYS_fdatasync, file); }
 
 int open64(const char *path, int flags, ...) {
     va_list rest;

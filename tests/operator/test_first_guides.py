@@ -114,7 +114,7 @@ def test_erasure_coding_protects_one_machine(new_node, root, disks):
 
 @pytest.mark.long
 def test_erasure_coding_is_added_to_an_existing_store(new_node, disks):
-    node = new_node().up(*STORE_ONLY, "--replicas", 2, "--device", *disks)
+    node = new_node().up(*STORE_ONLY, "--replicas", 3, "--device", *disks)
     content = random.Random(1).randbytes(100_000)
     node.s3().create_bucket(Bucket="old")
     node.s3().put_object(Bucket="old", Key="kept", Body=content)

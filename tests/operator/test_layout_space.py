@@ -11,6 +11,7 @@ from stores import advice, assert_stored, refusal
 
 MIB = 1 << 20
 WIDE = ("cluster", "policy", "add", "wide", "--erasure", "4+2")
+FIVE = ("cluster", "policy", "add", "five", "--replicas", 5)
 SHORTAGE = r"would not fit: device (\w+) of node (\w+) needs about [\d.]+ MiB, and has [\d.]+ MiB free.* Add devices"
 
 
@@ -45,7 +46,7 @@ def test_more_replicas_are_refused_if_only_the_total_would_fit(new_node, disk):
     objects = store(node, 70)
     before = ring_files(node)
 
-    for command in WIDE, ("cluster", "set-replicas", 5):
+    for command in FIVE, ("cluster", "set-replicas", 5):
         assert short_device(node, *command)[0] in {"d3", "d4", "d5", "d6"}
 
     assert ring_files(node) == before
@@ -68,9 +69,10 @@ def test_a_device_is_not_removed_if_one_other_cannot_take_its_share(new_node, di
 
 @pytest.mark.long
 def test_records_are_not_raised_if_the_small_objects_would_not_fit(new_node, disk):
-    node = standalone(new_node(), disk, [300, 300, 64, 64, 64], replicas=3)
-    store(node, 240, size=250_000)
+    node = standalone(new_node(), disk, [300, 300, 64, 64, 64, 64], replicas=3)
+    store(node, 280, size=250_000)
 
+    short_device(node, *WIDE)
     short_device(node, "cluster", "set-replicas", 5, "--records", "--policy", "Policy-0")
 
 
@@ -86,7 +88,7 @@ def test_a_cluster_checks_the_devices_of_every_node(new_node, disk):
 
     for command in [
         ("cluster", "set-replicas", 4),
-        ("cluster", "policy", "add", "five", "--replicas", 5),
+        FIVE,
         ("node", "drain", "n2"),
         ("device", "remove", "d1"),
         ("device", "set-weight", "d1", 100, "--node", "n4"),
@@ -141,7 +143,7 @@ def wait_for_space(node):
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("sizes", "replicas", "command"),
-    [([300, 300, 64, 64, 64, 64], 3, WIDE), ([300, 64], 1, ("cluster", "set-replicas", 2))],
+    [([300, 300, 64, 64, 64, 64], 3, FIVE), ([300, 64], 1, ("cluster", "set-replicas", 2))],
     ids=["from 3 to 5", "from 1 to 2"],
 )
 def test_a_raise_that_fills_a_device_is_taken_back_after_a_crash(new_node, disk, sizes, replicas, command):
@@ -241,7 +243,7 @@ def test_a_cluster_takes_back_a_raise_that_fills_its_small_disks(new_node, disk)
     objects = store(first, 90)
     assert "no unfinished" in refusal(first, "cluster", "undo")
 
-    first.cli(*WIDE, "--force")
+    first.cli(*FIVE, "--force")
     wait_until("status names the command", lambda: "kodiak cluster undo" in advice(first))
     assert "kodiak cluster undo" in first.cli("cluster", "watch", "--timeout", 0, check=False).stderr
 

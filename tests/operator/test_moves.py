@@ -246,7 +246,7 @@ def test_only_an_administrator_moves_a_bucket_and_only_where_it_can_go(site):
     site.create()
     request = json.dumps({"bucket": "data", "to": "cold", "account": ACCOUNT})
     for keys in OWNER, STRANGER, site.user("everything", "*", resource="*"):
-        for action in "plan", "start", "status":
+        for action in "plan", "start", "status", "pause", "resume", "internal":
             assert site.send("POST", f"/?kodiak-move={action}", request, keys).status_code == 403
 
     site.run("cluster policy add loose --replicas 3 --mode available")

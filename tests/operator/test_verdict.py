@@ -4,7 +4,7 @@ import shutil
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from framework import run, wait_until
+from framework import Cluster, run, wait_until
 from framework.prediction import (
     DISKS_DOWN,
     DISKS_LOST,
@@ -24,7 +24,7 @@ from framework.prediction import (
     tolerance,
 )
 from framework.workloads import MIX, Churn, Ledger
-from stores import summary
+from stores import findings, summary
 from test_damaged_disks import flip
 
 both_layouts = pytest.mark.parametrize("layout", [REPLICAS, ERASURE], ids=["replicas", "erasure"])
@@ -178,6 +178,51 @@ def test_a_full_replica_counts(new_node, disk):
     trial.wait_for_full_tolerance()
     trial.carry_out(trial.status(), NODES_LOST, behind=full)
     assert trial.tested[NODES_LOST]
+
+
+def zoned(new_node, zones, *init):
+    cluster = Cluster(new_node, init=init)
+    for zone in zones:
+        cluster.add("--zone", zone).up()
+    cluster.wait_until_settled()
+    return cluster
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("zones", [(1, 1, 2, 2, 3), (1, 1, 1, 2, 3)], ids=["even", "uneven"])
+def test_each_zone_may_fail_and_status_says_what_that_costs(new_node, zones):
+    cluster = zoned(new_node, zones)
+    ledger = Ledger(cluster[0], seed=1)
+    ledger.write(cluster[0])
+
+    for zone in sorted(set(zones)):
+        lost = [node for node, own in zip(cluster, zones, strict=True) if own == zone]
+        other = next(node for node in cluster if node not in lost)
+        wait_until("all is well", lambda other=other: summary(other)["health"] == "healthy")
+        assert summary(other)["zones"]["objects_may_fail"] == {"without_outage": 1, "without_data_loss": 2}
+        with killed(lost):
+            assert ledger.unreadable(other) == {}
+            assert summary(other)["zones"]["objects_may_fail"]["without_outage"] == 0
+            ledger.write(other)
+
+    # Three replicas of what the smallest zone holds use three of the five nodes.
+    assert "40% of the space stays unused, because zone" in cluster[0].cli("status", check=False).stdout
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("zones", "replicas", "health"), [((1, 1, 2, 2), 3, "healthy"), ((1, 1, 1, 2, 3), 5, "unprotected")]
+)
+def test_status_admits_that_a_zone_may_not_fail(new_node, zones, replicas, health):
+    cluster = zoned(new_node, zones, "--replicas", replicas)
+    ledger, last = Ledger(cluster[0], seed=1), cluster[-1]
+    ledger.write(last)
+
+    wait_until(f"the store is {health}", lambda: summary(last)["health"] == health)
+    assert "objects survive the loss of no zone without an outage" in last.cli("status", check=False).stdout
+    assert ("zone-unprotected" in findings(last)) == (health == "unprotected")
+    with killed([node for node, zone in zip(cluster, zones, strict=True) if zone == 1]):
+        assert ledger.unreadable(last)
 
 
 @pytest.mark.long

@@ -67,8 +67,7 @@ pub(super) fn add(map: &mut ClusterMap, new: &NewPolicy, now: u64) -> Result<(),
         map.default_policy = map.policies.len() as u16;
     }
     map.policies.push(policy);
-    raise_metadata(map);
-    Ok(())
+    raise_metadata(map)
 }
 
 /// A policy gets another name, is deprecated or no longer, or becomes the default.

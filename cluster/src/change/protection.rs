@@ -6,7 +6,7 @@ use kodiak_storage_api::{ErasureCode, Protection, Tolerance};
 
 use super::ChangeError;
 use super::classes::{devices_per_node, require_devices};
-use super::records::follow_policies;
+use super::records::{follow_policies, raise_records};
 use super::rings::refuses;
 use crate::ClusterMap;
 
@@ -17,15 +17,26 @@ pub(super) fn metadata_replicas(map: &ClusterMap) -> u16 {
     each.max().unwrap_or(1) as u16
 }
 
-/// Asks for that count for accounts, containers and the first policy, which holds the store's own objects.
-pub(super) fn raise_metadata(map: &mut ClusterMap) {
+/// Whether blocks in so many replicas survive less than those of some policy.
+pub(super) fn blocks_fall_short(map: &ClusterMap, replicas: u16) -> bool {
+    let mut policies = map.policies.iter().filter(|policy| policy.records_of().is_none());
+    policies.any(|policy| policy.protection.outlasts_blocks(policy.replicas.into(), replicas.into()))
+}
+
+/// Asks for that count for accounts, containers and the first policy, which holds the store's own objects. Its blocks
+/// keep their count if they survive enough.
+pub(super) fn raise_metadata(map: &mut ClusterMap) -> Result<(), ChangeError> {
     let needed = metadata_replicas(map);
     map.directory_replicas = map.directory_replicas.max(needed);
-    if let Some(first) = map.policies.first_mut().filter(|policy| policy.protection == Protection::Replicated)
-    {
-        first.replicas = first.replicas.max(needed);
+    if let Some(first) = map.policies.first().filter(|policy| policy.protection == Protection::Replicated) {
+        if blocks_fall_short(map, first.replicas) {
+            map.policies[0].replicas = needed;
+        } else {
+            raise_records(map, 0, needed)?;
+        }
     }
     follow_policies(map);
+    Ok(())
 }
 
 /// The node failures that a code survives when its fragments are spread as evenly as the devices allow.

@@ -42,10 +42,7 @@ impl RecordCount {
         next.directory_replicas = next.directory_replicas.max(self.replicas);
         for name in &self.policies {
             let index = next.find_policy(name)?;
-            if next.wanted_record_replicas(index) < usize::from(self.replicas) {
-                let entry = next.record_ring(index).map_or_else(|| add_record_ring(&mut next, index), Ok)?;
-                next.policies[entry].replicas = self.replicas;
-
+            if let Some(entry) = raise_records(&mut next, index, self.replicas)? {
                 let ring = next.policies[entry].ring.builder().map_err(|error| refuses(name, &error))?;
                 require_devices(name, &ring, ring.usable_devices().count(), self.replicas.into())?;
             }
@@ -68,6 +65,20 @@ pub fn record_ring_name(policy: PolicyIndex, taken: &[String]) -> String {
         name.push('x');
     }
     name
+}
+
+/// Asks for at least `replicas` of a policy's records. Returns the index of its record ring, if that has changed.
+pub(super) fn raise_records(
+    map: &mut ClusterMap,
+    index: usize,
+    replicas: u16,
+) -> Result<Option<usize>, ChangeError> {
+    if map.wanted_record_replicas(index) >= usize::from(replicas) {
+        return Ok(None);
+    }
+    let entry = map.record_ring(index).map_or_else(|| add_record_ring(map, index), Ok)?;
+    map.policies[entry].replicas = replicas;
+    Ok(Some(entry))
 }
 
 /// Returns the index of the new entry.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::ChangeError;
 use super::classes::check_raised_counts;
 use super::policies::MAX_REPLICAS;
-use super::protection::{metadata_replicas, raise_metadata};
+use super::protection::{blocks_fall_short, metadata_replicas, raise_metadata};
 use super::rings::refuses;
 use crate::{ClusterMap, RingFile};
 
@@ -50,7 +50,7 @@ impl ReplicaCount {
         if !applies {
             directories?;
         }
-        raise_metadata(&mut next);
+        raise_metadata(&mut next)?;
         check_raised_counts(map, &next)?;
         if next == *map {
             return Ok(None);
@@ -70,7 +70,9 @@ impl ReplicaCount {
             let index = map.find_policy(name)?;
             let error = "the policy is erasure-coded, so it has no replica count".to_owned();
             // With the count that matches the code, only accounts and containers are meant. No other policy may change.
-            let raises_first = is_replicated(&0) && map.policies[0].replicas < self.replicas;
+            let raises_first = is_replicated(&0)
+                && (map.wanted_record_replicas(0) < self.replicas.into()
+                    || blocks_fall_short(map, map.policies[0].replicas));
             let is_valid = is_replicated(&index) || self.replicas == metadata_replicas(map) && !raises_first;
             is_valid.then_some(index).ok_or_else(|| ChangeError::Ring { ring: name.clone(), error })
         };

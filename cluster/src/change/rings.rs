@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kodiak_ring::{Device, NewDevice, RingBuilder, RingError, Standing};
 use kodiak_storage_api::Protection;
 
-use super::classes::{devices_per_node, require_devices};
+use super::classes::{devices_per_node, files, require_devices};
 use super::protection::keep_fragments;
 use super::{ChangeError, Moment, Standings};
 use crate::{ClusterMap, Member, Policy, RingFile};
@@ -226,8 +226,11 @@ impl Wanted {
         let nodes = ring.usable_devices().map(|device| &device.node).collect::<BTreeSet<_>>().len();
         // From three nodes on, an even spread leaves a majority when one fails.
         let crowded = if nodes >= 3 { FRAGMENTS_APART } else { 0.0 };
-        let overload =
-            if self.all { FRAGMENTS_APART } else { ring.overload_for_nodes_apart().unwrap_or(crowded) };
+        let keeps_zones_apart = ring.overload() == FRAGMENTS_APART && groups_nodes(ring);
+        let overload = match self.all || keeps_zones_apart {
+            true => FRAGMENTS_APART,
+            false => ring.overload_for_nodes_apart().unwrap_or(crowded),
+        };
         ring.set_overload(overload)
     }
 
@@ -248,6 +251,25 @@ impl Wanted {
         let nodes = devices_per_node(members, ring).len();
         possible.min(ring.replicas().max(nodes as f64))
     }
+}
+
+/// Whether there are enough zones for a majority to survive one, and they are not just the nodes. Likewise for regions.
+fn groups_nodes(ring: &RingBuilder) -> bool {
+    let nodes = BTreeSet::from_iter(ring.usable_devices().map(|device| &device.node)).len();
+    let zones = BTreeSet::from_iter(ring.usable_devices().map(|device| (device.region, device.zone)));
+    let regions = BTreeSet::from_iter(zones.iter().map(|(region, _)| region)).len();
+    [zones.len(), regions].iter().any(|count| (3..nodes).contains(count))
+}
+
+/// Makes every ring prefer separate zones to an even fill. A ring of release 0.4.0 does not begin that by itself, because
+/// nothing would check that the moves fit.
+pub(super) fn prefer_zones(map: &mut ClusterMap) -> Result<(), ChangeError> {
+    for file in files(map) {
+        let mut ring = file.builder().map_err(|error| refuses("cluster", &error))?;
+        ring.set_overload(FRAGMENTS_APART).map_err(|error| refuses("cluster", &error))?;
+        *file = RingFile::of(&ring);
+    }
+    Ok(())
 }
 
 /// Whether the ring has assigned its partitions.
@@ -297,6 +319,10 @@ pub(super) fn settle_ring(
             let new = NewDevice::new(member.region, member.zone, &member.name, &device.name);
             ring.add_device(new.weight(device.ring_weight()))?;
         }
+    }
+    if !is_in_use(ring) || wants().count() != present.len() {
+        // `spread` keeps this only where the nodes are in zones.
+        ring.set_overload(FRAGMENTS_APART)?;
     }
     let target = wanted.target(members, ring);
     let waits = resize(ring, target, moment.standings)?;

@@ -217,7 +217,10 @@ fn a_code_needs_a_device_for_each_fragment_and_keeps_its_node_tolerance() {
     let refused = apply(&testing::map(5, 0, 1, 6), &policy("cold", "4+2", 0), NOW).unwrap_err();
     assert!(refused.to_string().contains("needs 6 devices, but the cluster has 5"), "{refused}");
     let four = make(&testing::map(4, 0, 4, 6), &policy("cold", "4+2", 0));
-    assert_eq!((four.directory_replicas, four.policies[0].replicas), (5, 5));
+    assert_eq!(
+        (four.directory_replicas, four.wanted_record_replicas(0), four.policies[0].replicas),
+        (5, 5, 3)
+    );
     let three = make(&four, &Change::Drain { name: "n4".into() });
     let refused = apply(&three, &Change::Drain { name: "n3".into() }, NOW);
     assert!(matches!(refused, Err(ChangeError::FragmentsStay { machines: 2, .. })));

@@ -111,6 +111,28 @@ fn a_ring_that_went_by_weights_alone_is_spread_by_itself() {
 }
 
 #[test]
+fn zones_stay_apart_whatever_they_weigh_and_an_older_ring_waits_for_a_rebalance() {
+    let in_two_zones = |map: &ClusterMap| {
+        let ring = map.policies[0].ring.ring().unwrap();
+        let zones = |partition| BTreeSet::from_iter(ring.primaries(partition).map(|it| it.zone)).len();
+        ring.all_partitions().filter(|partition| zones(*partition) < 3).count()
+    };
+    let mut map = testing::map(3, 2, 1, 8);
+    for (number, zone) in [(4, 1), (5, 2)] {
+        map.member_mut(&format!("n{number}")).unwrap().zone = zone;
+        map = settled(change(&map, &testing::present(number, 1), &[]).unwrap());
+    }
+    assert_eq!(in_two_zones(&map), 0);
+
+    let mut ring = map.policies[0].ring.builder().unwrap();
+    ring.set_overload(0.0).unwrap();
+    ring.rebalance(u32::MAX).unwrap();
+    map.policies[0].ring = crate::RingFile::of(&ring);
+    assert!(in_two_zones(&settled(map.clone())) > 0);
+    assert_eq!(in_two_zones(&settled(change(&map, &Change::Rebalance, &[]).unwrap())), 0);
+}
+
+#[test]
 fn a_drained_machine_stays_until_the_others_have_what_it_had() {
     let map = change(&testing::map(4, 1, 1, 6), &Change::Drain { name: "n4".into() }, &[]).unwrap();
     let remove = |name: &str, force| Change::Remove { name: name.into(), force };

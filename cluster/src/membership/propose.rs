@@ -81,6 +81,9 @@ impl Membership {
                 return Ok(base);
             }
             let Some(wanted) = next(base.clone()).await? else { return Ok(base) };
+            if wanted.has_record_rings() && !base.has_record_rings() {
+                self.require_support(&base, "record rings").await?;
+            }
             let wanted = Arc::new(wanted);
             proposed.push(wanted.clone());
             match self.attempt(&base, wanted.clone(), round).await? {

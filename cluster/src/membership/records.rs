@@ -1,4 +1,4 @@
-//! Proposes record rings, once every member can read them.
+//! Proposes record rings.
 
 use std::sync::Arc;
 
@@ -15,13 +15,6 @@ impl Membership {
         if !self.map().voters().any(|member| member.name == self.name) {
             return Err(Refusal::Failed(format!("{} is no longer a voter: try again", self.name)));
         }
-        self.propose(|base| async move {
-            let next = count.apply(&base)?;
-            if next.as_ref().is_some_and(ClusterMap::has_record_rings) && !base.has_record_rings() {
-                self.require_support(&base, "record rings").await?;
-            }
-            Ok(next)
-        })
-        .await
+        self.propose(|base| std::future::ready(count.apply(&base).map_err(Refusal::Change))).await
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::ledger::{Ledger, Time};
 use super::subject::Problems;
-use crate::finding::Severity;
+use crate::finding::{Code, Severity};
 
 /// A problem that returns within this many delays of its end is flapping. No end waits longer either.
 const FLAP_DELAYS: u32 = 60;
@@ -76,7 +76,8 @@ impl Tracker {
             }
             let new = Sighting { first: seen.at, missing_since: None };
             let lasted = seen.at - self.sightings.entry(key.clone()).or_insert(new).first;
-            if lasted < rules.delay {
+            // The store has watched a slow device for some time before it reports it.
+            if lasted < rules.delay && !problem.is(Code::DEVICE_SLOW) {
                 continue;
             }
 

@@ -67,7 +67,8 @@ impl Gauge {
         let container = self.store.container(ACCOUNT, CHUNKS).await;
         let reports = self.reports().await;
         let map = self.store.current_map();
-        let policy = container.as_ref().map_or(map.bulk_policy(), |info| info.directory.policy);
+        let policy =
+            container.as_ref().map_or(map.bulk_policy(), |info| Store::block_policy_of(&info.directory));
         let is_readable = matches!(container, Ok(_) | Err(StoreError::NoAccount | StoreError::NoContainer));
 
         let settings = self.settings.clone();
@@ -80,6 +81,8 @@ impl Gauge {
         // Existing volumes stay in their policy when the settings change.
         let mut others = BTreeSet::from_iter(self.chunks.policies_in_use().await?);
         others.extend(&self.policies);
+        // The records stay there when the blocks move.
+        others.extend(container.iter().map(|info| info.directory.policy.0).filter(|own| *own != policy.0));
         let service = volumes.clone();
         let measuring = tokio::task::spawn_blocking(move || {
             let survives = |counted| survival::of_policy(&map, policy, &reports, counted);

@@ -3,16 +3,36 @@
 use std::collections::HashSet;
 
 use kodiak_ring::Ring;
-use kodiak_storage_api::{Holding, Placement, Tree};
+use kodiak_storage_api::{Holding, Placement, PolicyIndex, Tree};
 
 use super::Node;
+use crate::config::settings::Settings;
+use crate::local::{self, Request};
 
-/// The block trees of which every device has reported that it holds nothing. The default policy is never among them,
-/// because the next bucket uses it.
+/// Asks the local node for the block trees that were seen to be empty, and have had no write since. Blocks.
+pub(crate) fn emptied_trees(settings: &Settings, placement: &Placement) -> Vec<Tree> {
+    if placement.objects.len() == 1 {
+        return Vec::new();
+    }
+    let policies = local::ask::<Vec<u16>>(settings, &Request::EmptiedPolicies).ok().flatten();
+    policies.into_iter().flatten().map(|index| Tree::Blocks(PolicyIndex(index))).collect()
+}
+
+/// The result of [`emptied_trees`] that came with the nodes' reports.
+pub(super) fn emptied(nodes: &[Node]) -> Vec<Tree> {
+    nodes.iter().flat_map(|node| &node.status).flat_map(|status| status.emptied.clone()).collect()
+}
+
+/// The block trees of which every device has reported that it holds nothing, now or before it failed. The default policy
+/// is never among them, because the next bucket uses it.
 pub(super) fn empty_block_trees(placement: &Placement, nodes: &[Node]) -> Vec<Tree> {
     let others = placement.policies().filter(|(index, _)| *index != placement.default_policy);
     let trees = others.map(|(index, policy)| (Tree::Blocks(index), &policy.ring));
-    trees.filter(|(tree, ring)| is_empty(*tree, ring, nodes)).map(|(tree, _)| tree).collect()
+    trees
+        .filter(|(tree, ring)| is_empty(*tree, ring, nodes))
+        .map(|(tree, _)| tree)
+        .chain(emptied(nodes))
+        .collect()
 }
 
 /// A device that is down, or has not heard of the tree, reports no holding of it.
@@ -38,7 +58,7 @@ fn holds_nothing(holding: &Holding) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kodiak_ring::{NewDevice, PolicyIndex, RingBuilder};
+    use kodiak_ring::{NewDevice, RingBuilder};
 
     use super::*;
     use crate::local::Status;

@@ -53,6 +53,7 @@ fn standalone(folder: &Path, settings: &Settings) -> Result<(Placement, Vec<Node
     if let Some(scope) = Inventory::of(&placement, &nodes).survey_scope() {
         attach(&mut nodes, local::ask(settings, &Request::Survey(scope)).ok().flatten());
     }
+    attach_emptied(&mut nodes, settings, &placement);
     Ok((placement, nodes))
 }
 
@@ -96,7 +97,17 @@ pub fn members(operator: &Operator, settings: &Settings) -> Result<(Placement, V
             }
         }
     }
+    attach_emptied(&mut nodes, settings, &placement);
     Ok((placement, nodes))
+}
+
+fn attach_emptied(nodes: &mut [Node], settings: &Settings, placement: &Placement) {
+    // A node that hangs would delay the verdict again.
+    if let Some(Ok(status)) =
+        nodes.iter_mut().find(|it| it.name == settings.cluster.node).map(|it| &mut it.status)
+    {
+        status.emptied = super::emptied_trees(settings, placement);
+    }
 }
 
 fn attach(nodes: &mut [Node], survey: Option<Survey>) {

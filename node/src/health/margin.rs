@@ -23,6 +23,10 @@ pub struct Margins {
     pub without_outage: Margin,
     pub without_data_loss: Margin,
     #[serde(skip)]
+    pub(super) zones: Domains,
+    #[serde(skip)]
+    pub(super) regions: Domains,
+    #[serde(skip)]
     pub unavailable_partitions: usize,
     /// Partitions in which a working replica lacks a write, or has a damaged copy of it.
     #[serde(skip)]
@@ -33,6 +37,23 @@ pub struct Margins {
     /// A running node can compare the replicas that differ. Releases up to 0.3.0 cannot.
     #[serde(skip)]
     pub can_survey: bool,
+}
+
+/// The zones or the regions whose loss the worst partition survives.
+#[derive(Clone, Copy, Default, Serialize)]
+pub(super) struct Domains {
+    pub without_outage: usize,
+    pub without_data_loss: usize,
+}
+
+impl Domains {
+    const UNLIMITED: Domains = Domains { without_outage: usize::MAX, without_data_loss: usize::MAX };
+
+    /// `readers` is what a read needs of these devices, and `copies` is what a repair does.
+    fn limit<T: Ord>(&mut self, domains: impl Iterator<Item = T> + Clone, readers: usize, copies: usize) {
+        self.without_outage = self.without_outage.min(survives(domains.clone(), readers));
+        self.without_data_loss = self.without_data_loss.min(survives(domains, copies));
+    }
 }
 
 impl Margin {
@@ -71,12 +92,17 @@ impl Margins {
         }
 
         // A replica that has missed a write still votes, but a read also needs the data.
-        self.without_outage.limit_outage(complete, replicas.read_quorum());
-        self.without_data_loss.limit(complete, replicas.copies_needed());
-        for set in holders.iter().flatten() {
-            self.without_outage.limit_outage(set, replicas.copies_needed());
-            self.without_data_loss.limit(set, replicas.copies_needed());
+        self.limit(complete, replicas.read_quorum(), replicas.copies_needed());
+        for set in holders.iter().flatten().chain(&replicas.without_slow()) {
+            self.limit(set, replicas.copies_needed(), replicas.copies_needed());
         }
+    }
+
+    fn limit(&mut self, devices: &[Device<'_>], readers: usize, copies: usize) {
+        self.without_outage.limit_outage(devices, readers);
+        self.without_data_loss.limit(devices, copies);
+        self.zones.limit(devices.iter().map(|it| it.zone), readers, copies);
+        self.regions.limit(devices.iter().map(|it| it.zone.0), readers, copies);
     }
 }
 
@@ -111,6 +137,8 @@ fn of_partitions(placement: &Placement, nodes: &[Node], counts: impl Fn(&Replica
     let mut margins = Margins {
         without_outage: Margin::UNLIMITED,
         without_data_loss: Margin::UNLIMITED,
+        zones: Domains::UNLIMITED,
+        regions: Domains::UNLIMITED,
         unavailable_partitions: 0,
         degraded_partitions: 0,
         unknown_partitions: 0,

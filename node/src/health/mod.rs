@@ -18,10 +18,12 @@ mod overload;
 mod pools;
 mod replicas;
 mod root_key;
+mod slow;
 pub mod stop;
 mod summary;
 mod transfers;
 mod unlisted;
+mod zones;
 
 use std::collections::HashMap;
 
@@ -32,6 +34,7 @@ use crate::layout::{self, PolicyLayout};
 use crate::local;
 pub use cloud::CloudSource;
 pub(crate) use disks::Disk;
+pub(crate) use empty_rings::emptied_trees;
 pub(crate) use facts::FactSources;
 pub use facts::Facts;
 pub(crate) use failover::Placed;
@@ -68,6 +71,12 @@ impl Node {
     /// Empty if it is down.
     pub(crate) fn holdings(&self) -> &[Holding] {
         self.status.as_ref().map_or(&[], |status| &status.holdings)
+    }
+
+    /// The free space of a device's file system that background copies leave to clients.
+    pub(crate) fn headroom(&self, device: &str) -> u64 {
+        let found = self.status.iter().flat_map(|status| &status.devices).find(|it| it.name == device);
+        found.map_or(0, |device| kodiak_storage_node::Node::headroom_of(device.total))
     }
 
     /// See [`crate::report::Report::has_lost_records`].

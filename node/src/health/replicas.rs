@@ -17,7 +17,10 @@ pub(super) struct Device<'a> {
     pub disk: Result<u64, &'a str>,
     /// The same, but devices whose indexes share a disk count as one.
     pub outage_disk: Result<u64, &'a str>,
+    /// The region and the zone of its node.
+    pub zone: (u32, u32),
     pub is_full: bool,
+    pub is_slow: bool,
     /// It serves nothing that it has not backfilled.
     pub is_rolled_back: bool,
 }
@@ -88,6 +91,18 @@ impl Replicas<'_> {
         }
     }
 
+    /// The fewest complete primaries that hold a write which has not waited for the slow ones, if any is slow.
+    pub fn without_slow(&self) -> Option<Vec<Device<'_>>> {
+        self.complete.iter().find(|device| device.is_slow)?;
+        let quorum = match self.rule.blocks {
+            Some(Protection::Erasure(code)) => code.write_quorum(),
+            Some(Protection::Replicated) | None => self.majority(),
+        };
+        let (slow, mut holders): (Vec<_>, Vec<_>) = self.complete.iter().partition(|device| device.is_slow);
+        holders.extend(slow.into_iter().take(quorum.saturating_sub(holders.len())));
+        Some(holders)
+    }
+
     /// Whether a write can have been acknowledged without any primary that is complete now.
     pub fn may_hide_writes(&self) -> bool {
         let quorum = if self.copies_needed() > 1 { self.copies_needed() } else { self.majority() };
@@ -133,6 +148,9 @@ impl<'a> Inventory<'a> {
             gaps: gaps.map(|gap| ((gap.tree, gap.partition), gap)).collect(),
             suspects: HashSet::new(),
         };
+        let slow = super::slow::devices(nodes);
+        let zones: HashMap<_, _> =
+            placement.accounts.devices().map(|it| (&it.node, (it.region, it.zone))).collect();
         for (node, status) in nodes.iter().filter_map(|node| Some((&node.name, node.status.as_ref().ok()?))) {
             inventory.suspects.extend(&status.report.suspect_partitions);
             for holding in &status.holdings {
@@ -145,6 +163,8 @@ impl<'a> Inventory<'a> {
                         name,
                         disk,
                         outage_disk,
+                        zone: zones.get(node).copied().unwrap_or_default(),
+                        is_slow: slow.contains_key(&(node.as_str(), name.as_str())),
                         is_full: status.report.full_devices.contains(name),
                         is_rolled_back: status.report.rolled_back.contains(name),
                     },

@@ -6,6 +6,7 @@ use anyhow::Result;
 use kodiak_storage_api::{Mode, Placement, Protection};
 use serde::Serialize;
 
+use super::empty_rings::emptied;
 use super::facts::Gathered;
 use super::failover::{Failover, has_working_database};
 use super::replicas::{Device, Inventory, Replicas, can_survey};
@@ -129,7 +130,8 @@ pub fn may_stop(placement: &Placement, nodes: &[Node], name: &str) -> StopVerdic
                 let may_be_needed = node.status.is_err() && replicas.assigned.contains(&name);
                 harm(&replicas, name, &unready, may_be_needed)
             };
-            let harms: Vec<Harm> = Inventory::of(placement, nodes).partitions().filter_map(harm_to).collect();
+            let inventory = Inventory::of(placement, nodes).without(&emptied(nodes));
+            let harms: Vec<Harm> = inventory.partitions().filter_map(harm_to).collect();
             for (kind, effect) in HARMS {
                 let partitions = harms.iter().filter(|harm| **harm == kind).count();
                 reasons.extend(

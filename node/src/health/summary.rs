@@ -17,7 +17,8 @@ use super::facts::Gathered;
 use super::failover::{Failover, Placed};
 use super::margin::{Margin, Margins, margins};
 use super::moves::{self, Move};
-use super::{Disk, Machine, Node, Pool, Transfers, agreement, cloud, disks, machines, pools};
+use super::zones::Level;
+use super::{Disk, Machine, Node, Pool, Transfers, agreement, cloud, disks, machines, pools, slow};
 use crate::config::settings::Settings;
 use crate::finding::{Code, Finding, Severity};
 use crate::layout::{PolicyLayout, Shortfall};
@@ -101,6 +102,10 @@ pub struct Summary {
     /// Also counts volumes, the disks of servers, the database, the routers, the shared address and highly available servers.
     may_fail: Margins,
     objects_may_fail: Margins,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zones: Option<Level>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    regions: Option<Level>,
     unavailable_partitions: usize,
     space: Space,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -164,6 +169,8 @@ impl Summary {
             unavailable_partitions: may_fail.unavailable_partitions,
             objects_may_fail: may_fail.clone(),
             may_fail: may_fail.clone(),
+            zones: None,
+            regions: None,
             space: Space {
                 reclaimable_bytes: Some(reports().map(|it| it.reclaimable_bytes).sum()),
                 ..Space::default()
@@ -195,6 +202,7 @@ impl Summary {
         for node in nodes {
             summary.add_node(node, max_used, cloud::is_in_maintenance(&gathered.facts, &node.name));
         }
+        summary.findings.extend(slow::findings(nodes));
         summary.add_objects();
         summary.add_layout(placement, nodes);
         summary.add_all(Code::WEAK_METADATA, Shortfall::advice(folder, settings)?);
@@ -316,6 +324,10 @@ impl Summary {
                 "One failed disk would lose objects. Spread the devices over more disks.",
             );
         }
+        self.zones = Level::zones(placement, &self.objects_may_fail);
+        self.regions = Level::regions(placement, &self.objects_may_fail);
+        let levels = self.zones.iter().chain(&self.regions).filter(|_| is_settled);
+        self.findings.extend(levels.filter_map(|level| level.finding(&self.objects_may_fail)));
         self.findings.extend(disks::shared(placement, nodes));
         self.add_unused_devices(placement);
     }

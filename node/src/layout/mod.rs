@@ -189,14 +189,20 @@ impl Shortfall {
             return Ok(None);
         };
         let weak = internal.iter().filter_map(|index| policies().nth(*index));
+        let falls_short = |blocks: usize| {
+            policies().any(|(it, own)| !it.is_record_ring() && it.protection.outlasts_blocks(own, blocks))
+        };
         let weak =
-            weak.filter(|(it, replicas)| it.protection == Protection::Replicated && *replicas < needed);
+            weak.filter(|(it, replicas)| it.protection == Protection::Replicated && falls_short(*replicas));
         let weak: Vec<String> = weak.map(|(it, _)| it.name.clone()).collect();
         let has_few_records = |(index, policy): &(PolicyIndex, &Policy)| {
-            let Protection::Erasure(code) = policy.protection else { return false };
+            let own = match policy.protection {
+                Protection::Replicated => replicas[usize::from(index.0)],
+                Protection::Erasure(code) => code.record_replicas(),
+            };
             let entry =
                 placement.record_ring(*index).and_then(|(entry, _)| replicas.get(usize::from(entry.0)));
-            internal.contains(&index.0.into()) && entry.map_or(code.record_replicas(), |it| *it) < needed
+            internal.contains(&index.0.into()) && entry.map_or(own, |it| *it) < needed
         };
         let coded: Vec<String> =
             placement.policies().filter(has_few_records).map(|(_, it)| it.name.clone()).collect();

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use kodiak_cluster::Home;
-use kodiak_cluster::disk::{IDENTITY, Identity, Slot};
+use kodiak_cluster::disk::{IDENTITY, Identity, Slot, unless_hung};
 use kodiak_storage_api::checked_json;
 
 use crate::config::settings::Settings;
@@ -51,7 +51,8 @@ fn own_state(settings: &Settings, folder: &Path, slots: &[Slot]) -> Result<Optio
     }
 
     let is_own = |slot: &&Slot| {
-        let text = std::fs::read(slot.path.join(IDENTITY)).unwrap_or_default();
+        let path = slot.path.join(IDENTITY);
+        let text = unless_hung(&slot.path, move || std::fs::read(path)).unwrap_or_default();
         checked_json::from_slice::<Identity>(&text).is_ok_and(|disk| disk.node == settings.cluster.node)
     };
     let own: Vec<Slot> = slots.iter().filter(is_own).cloned().collect();

@@ -57,7 +57,8 @@ pub fn disk_list(settings: &Settings) -> Result<PathBuf> {
 impl NodeState {
     /// `None` if the device has no intact copy for this placement key.
     pub fn read(device: &Path, key: &[u8; 32]) -> Option<NodeState> {
-        let file = std::fs::read(device.join(FILE)).ok()?;
+        let path = device.join(FILE);
+        let file = kodiak_cluster::disk::unless_hung(device, move || std::fs::read(path)).ok()?;
         let (content, _) =
             file.split_last_chunk().filter(|(content, stored)| checksum(content, key) == **stored)?;
         postcard::from_bytes(content).ok()

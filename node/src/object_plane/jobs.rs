@@ -34,6 +34,8 @@ pub fn start(
     if settings.proxy.write_affinity != Default::default() {
         spawn_until(stopped, super::last_copy::affinity::record(store.clone()));
     }
+    let watched = store.clone();
+    spawn_until(stopped, async move { watched.watch_latencies().await });
     if !settings.roles.has(Role::Storage) {
         return;
     }

@@ -96,8 +96,7 @@ impl Probe {
         }
         let map = self.store.current_map();
         let responses = ask_devices(&map).await;
-        let unavailable = |tree| unavailable(&map, tree, &responses).unwrap_or(1);
-        let unavailable_partitions = map.trees().into_iter().map(unavailable).sum();
+        let unavailable_partitions = self.count_unavailable(&map, &responses).await;
         let readiness = Readiness {
             ready: unavailable_partitions == 0,
             unavailable_partitions,
@@ -106,6 +105,18 @@ impl Probe {
         };
         *last = Some((Instant::now(), readiness.clone()));
         readiness
+    }
+
+    async fn count_unavailable(&self, map: &Map, responses: &Responses) -> usize {
+        let count = |tree| (tree, unavailable(map, tree, responses).unwrap_or(1));
+        let mut counts: HashMap<Tree, usize> = map.trees().into_iter().map(count).collect();
+        if counts.iter().any(|(tree, count)| matches!(tree, Tree::Blocks(_)) && *count > 0) {
+            let emptied = tokio::time::timeout(2 * DEVICE_TIMEOUT, self.store.emptied_policies()).await;
+            for policy in emptied.unwrap_or_default() {
+                counts.remove(&Tree::Blocks(policy));
+            }
+        }
+        counts.into_values().sum()
     }
 
     async fn local_devices(&self, map: &Map) -> Vec<DeviceHealth> {

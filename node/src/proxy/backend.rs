@@ -47,14 +47,13 @@ impl Backend {
             created.map(|(info, _)| info.directory.policy)
         };
         let policy = *self.policy.get_or_try_init(create).await?;
-        let mut upload = self.store.upload(ObjectPath::new(ACCOUNT, CONTAINER, name), policy, false);
+        let upload = self.store.upload(ObjectPath::new(ACCOUNT, CONTAINER, name), policy, false);
         let mut object =
             NewObject { expires_at: Some(self.store.now() + lifetime.as_secs()), ..NewObject::default() };
         if value.len() <= MAX_SIZE_WHEN_FULL {
             object.listing.push((ObjectRecord::RESERVED.into(), "true".into()));
         }
-        upload.write(Bytes::from(value)).await?;
-        self.store.commit(upload.finish().await?, object, Precondition::None).await.map(drop)
+        self.store.put_internal(upload, value.into(), object, Precondition::None).await
     }
 }
 

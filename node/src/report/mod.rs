@@ -8,6 +8,7 @@ mod maintenance;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
+use kodiak_proxy::store::SlowDevice;
 use kodiak_storage_api::Tree;
 use serde::{Deserialize, Serialize};
 
@@ -82,6 +83,8 @@ pub struct Report {
     /// `None` up to release 0.4.0.
     pub machine: Option<MachineState>,
     pub maintenance: MaintenanceState,
+    /// The devices of any node that are much slower than their peers for this node's requests.
+    pub slow_devices: Vec<SlowDevice>,
 }
 
 impl Report {

@@ -40,9 +40,10 @@ fn names(placement: &Placement, policies: &[PolicyIndex]) -> Vec<String> {
 }
 
 impl Review {
-    /// Decides how the records of the `internal` policies and of one `other` get `replicas`. It leaves out those for
-    /// which a cluster already asks for enough.
-    pub fn plan_raise(&self, replicas: u16, internal: &BTreeSet<usize>, other: PolicyIndex) -> Raise {
+    /// Decides how the records of the `internal` policies and of one `other` get as safe as `target`. It leaves out
+    /// those for which a cluster already asks for enough.
+    pub fn plan_raise(&self, target: &Policy, internal: &BTreeSet<usize>, other: PolicyIndex) -> Raise {
+        let replicas = target.equivalent_replicas() as u16;
         let mut raise = Raise { replicas, whole: Vec::new(), records: Vec::new() };
         for (index, policy) in self.placement.policies() {
             let position = usize::from(index.0);
@@ -54,7 +55,8 @@ impl Review {
             };
 
             let is_internal = internal.contains(&position);
-            if is_internal && policy.protection == Protection::Replicated && blocks < replicas.into() {
+            let falls_short = target.protection.outlasts_blocks(target.ring.replicas(), blocks);
+            if is_internal && policy.protection == Protection::Replicated && falls_short {
                 raise.whole.push(index);
             } else if (is_internal || index == other) && records < replicas.into() {
                 raise.records.push(index);
@@ -126,9 +128,11 @@ impl Review {
     /// A move writes to every device of `policy` before it frees anything, even on a device that gains nothing in the end.
     pub fn check_accepts_blocks(&self, policy: &Policy) -> Result<()> {
         for device in policy.ring.devices().filter(|device| device.weight > 0.0) {
-            let report =
-                self.nodes.iter().find(|node| node.name == device.node).and_then(|node| node.report());
-            let is_full = report.is_some_and(|report| report.full_devices.contains(&device.name));
+            let is_full = self.report(&device.node).is_some_and(|report| {
+                let spare = report.spare_bytes.get(&device.name);
+                report.full_devices.contains(&device.name)
+                    || spare.is_some_and(|spare| *spare <= self.headroom(&device.node, &device.name))
+            });
             ensure!(
                 !is_full,
                 "device {} of node {} is full. Free some space first",
@@ -170,7 +174,7 @@ pub fn moved_bytes(leaving: &[(&Policy, u64)], to: &Policy) -> DeviceBytes {
 }
 
 /// What each device stores of blocks with so many bytes of content.
-fn stored_bytes(policy: &Policy, content: u64) -> DeviceBytes {
+pub fn stored_bytes(policy: &Policy, content: u64) -> DeviceBytes {
     let ring: &Ring = &policy.ring;
     let pieces = match policy.protection {
         Protection::Replicated => 1,

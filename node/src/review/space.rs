@@ -98,6 +98,30 @@ impl Review {
 
     /// Refuses moves that may not fit. Data that leaves a device does not count, because it may leave last.
     pub fn check_spare_bytes(&self, incoming: &DeviceBytes) -> Result<()> {
+        self.check_demands(incoming, |_, _| 0)
+    }
+
+    /// Like [`Review::check_spare_bytes`], for a background copy. It also needs the space that it leaves to clients.
+    pub fn check_copy_fits(&self, incoming: &DeviceBytes) -> Result<()> {
+        self.check_demands(incoming, |node, device| self.headroom(node, device))
+    }
+
+    pub(super) fn headroom(&self, node: &str, device: &str) -> u64 {
+        self.nodes.iter().find(|it| it.name == node).map_or(0, |node| node.headroom(device))
+    }
+
+    /// The approximate bytes on all disks now, and once the rings have the replica counts of `after`.
+    pub fn total_bytes(&self, after: &Placement) -> (u64, u64) {
+        let mut totals = (0, 0);
+        for (old, new) in wanted(&self.placement).iter().zip(wanted(after)) {
+            let replica = self.partition_bytes(old) * u64::from(old.ring.partitions());
+            totals.0 += replica * old.replicas as u64;
+            totals.1 += replica * new.replicas as u64;
+        }
+        totals
+    }
+
+    fn check_demands(&self, incoming: &DeviceBytes, kept: impl Fn(&str, &str) -> u64) -> Result<()> {
         let mut by_file_system = BTreeMap::<_, (Vec<&str>, u64)>::new();
         for ((node, device), bytes) in incoming {
             let report = self.report(node);
@@ -119,7 +143,8 @@ impl Review {
 
         let demands = by_file_system.into_iter().map(|((node, _), (devices, bytes))| {
             let spare = self.report(node).map_or(0, |report| report.spare_bytes[devices[0]]);
-            Demand { node, devices, needed: bytes.saturating_add(bytes / MARGIN), spare }
+            let kept = if bytes == 0 { 0 } else { kept(node, devices[0]) };
+            Demand { node, devices, needed: bytes.saturating_add(bytes / MARGIN + kept), spare }
         });
         let short: Vec<Demand<'_>> = demands.filter(|it| it.needed > it.spare).collect();
         let Some(worst) = short.iter().max_by_key(|it| it.needed - it.spare) else { return Ok(()) };

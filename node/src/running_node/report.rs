@@ -180,6 +180,7 @@ impl RunningNode {
             unreachable: self.lost_nodes.unreachable(),
             maintenance: self.maintenance.state(),
             ip: self.health.settings().cluster.listen.map(|address| address.ip()),
+            slow_devices: self.losses.store.slow_devices(),
             is_catching_up: self.node.is_catching_up(),
             has_lost_records: !self.node.lost_record_markers().is_empty(),
         }

@@ -170,12 +170,11 @@ pub(super) async fn store(store: &Arc<Store>, lines: &[u8], retention: Duration)
     for ((view, _), (newest, oldest, lines)) in batches {
         writes.push(async move {
             let path = ObjectPath::new(ACCOUNT, CONTAINER, &format!("{view}{newest}-{oldest}"));
-            let mut upload = store.upload(path, policy, false);
-            upload.write(lines.into()).await?;
+            let upload = store.upload(path, policy, false);
             let expires_at =
                 Some(newest.micros().max(now).div_ceil(1_000_000).saturating_add(retention.as_secs()));
             let object = NewObject { expires_at, ..NewObject::default() };
-            store.commit(upload.finish().await?, object, Precondition::None).await.map(drop)
+            store.put_internal(upload, lines.into(), object, Precondition::None).await
         });
     }
     stream::iter(writes).buffer_unordered(CONCURRENCY).try_collect().await

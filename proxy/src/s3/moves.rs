@@ -1,5 +1,7 @@
 //! `POST /?kodiak-move=ACTION`, the route behind `kodiak bucket move`. Bodies are JSON.
 
+use std::sync::Arc;
+
 use http::Method;
 use kodiak_listener::audit;
 use kodiak_storage_api::{Directory, PolicyIndex};
@@ -9,14 +11,18 @@ use super::S3Front;
 use super::call::Call;
 use super::error::{Answer, S3Error};
 use super::storage_class::policy_of;
-use super::transfer::{audit_bucket, is_admin, parse, respond};
+use super::transfer::{audit_bucket, is_admin, is_segment, parse, respond};
 use crate::access::account_of;
 use crate::http::RequestBody;
+use crate::store::is_movable_service_container;
 
 /// The query parameter of the route.
 pub const ROUTE: &str = "kodiak-move";
 /// Below this many bytes a second, a single block would take over a minute.
 const MIN_RATE: u64 = 64 << 10;
+/// The actions that change something, and their names in the audit trail.
+const CHANGES: [(&str, &str); 3] =
+    [("start", "MoveBucket"), ("pause", "PauseBucketMove"), ("resume", "ResumeBucketMove")];
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -43,6 +49,13 @@ struct StatusRequest {
     bucket: Option<String>,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PauseRequest {
+    account: Option<String>,
+    bucket: String,
+}
+
 fn name_of(bucket: &Directory) -> &str {
     bucket.name.split_once('/').map_or("", |(_, name)| name)
 }
@@ -50,8 +63,8 @@ fn name_of(bucket: &Directory) -> &str {
 impl S3Front {
     pub(super) async fn manage_moves(&self, call: &Call, body: &mut RequestBody) -> Answer {
         let action = call.query(ROUTE).unwrap_or("");
-        if action == "start" {
-            super::audit::describe(call, "MoveBucket", "");
+        if let Some((_, name)) = CHANGES.iter().find(|(name, _)| *name == action) {
+            super::audit::describe(call, name, "");
         }
         if !is_admin(call) {
             return Err(S3Error::denied(
@@ -66,19 +79,21 @@ impl S3Front {
         match action {
             "plan" => self.plan_move(call, parse(&body)?).await,
             "start" => self.start_move(call, parse(&body)?).await,
+            "pause" | "resume" => self.pause_move(call, parse(&body)?, action == "pause").await,
+            "internal" => respond(self.store.moves().service_containers().await?),
             "status" => self.report_moves(call, parse(&body)?).await,
             _ => Err(S3Error::invalid_argument(format!("{ROUTE} has no action {action:?}."))),
         }
     }
 
     async fn plan_move(&self, call: &Call, request: PlanRequest) -> Answer {
-        let bucket = self.managed_bucket(call, request.account.as_deref(), &request.bucket).await?;
+        let bucket = self.movable_bucket(call, request.account.as_deref(), &request.bucket).await?;
         let to = self.move_target(&bucket, &request.to)?;
         respond(self.store.moves().plan_move(&bucket, to, request.after.as_deref()).await?)
     }
 
     async fn start_move(&self, call: &Call, request: StartRequest) -> Answer {
-        let bucket = self.managed_bucket(call, request.account.as_deref(), &request.bucket).await?;
+        let bucket = self.movable_bucket(call, request.account.as_deref(), &request.bucket).await?;
         let account = account_of(&bucket);
         audit_bucket(account, name_of(&bucket));
         let to = self.move_target(&bucket, &request.to)?;
@@ -90,13 +105,32 @@ impl S3Front {
         respond(self.store.start_move(account, name_of(&bucket), to, request.rate).await?)
     }
 
+    async fn pause_move(&self, call: &Call, request: PauseRequest, is_paused: bool) -> Answer {
+        let bucket = self.movable_bucket(call, request.account.as_deref(), &request.bucket).await?;
+        audit_bucket(account_of(&bucket), name_of(&bucket));
+        respond(self.store.moves().pause_move(&bucket, is_paused).await?)
+    }
+
+    /// A user's bucket, or a container of the services.
+    async fn movable_bucket(
+        &self,
+        call: &Call,
+        account: Option<&str>,
+        name: &str,
+    ) -> Result<Arc<Directory>, S3Error> {
+        match account.filter(|account| is_segment(name) && is_movable_service_container(account, name)) {
+            Some(account) => Ok(self.store.container_record(account, name).await?),
+            None => self.managed_bucket(call, account, name).await,
+        }
+    }
+
     async fn report_moves(&self, call: &Call, request: StatusRequest) -> Answer {
         let Some(name) = request.bucket else {
             let mut reports = self.store.unfinished_moves().await?;
             reports.retain(|report| request.account.as_ref().is_none_or(|named| *named == report.account));
             return respond(reports);
         };
-        let bucket = self.managed_bucket(call, request.account.as_deref(), &name).await?;
+        let bucket = self.movable_bucket(call, request.account.as_deref(), &name).await?;
         respond(Vec::from_iter(self.store.move_report(account_of(&bucket), name_of(&bucket)).await?))
     }
 

@@ -8,6 +8,9 @@ impl MemoryNode {
         if let Some(reply) = self.notes.lock().handle(&note) {
             return Ok(reply);
         }
+        if let Note::HasSpaceForCopy(_) = note {
+            return Ok(NoteReply::Unsupported);
+        }
         if let Note::CurrentVersions(key) = note {
             return self.current_versions(key).await;
         }

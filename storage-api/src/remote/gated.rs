@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::RwLockReadGuard;
 
 use super::Party;
-use crate::{DeviceIndex, Health, NodeError, StorageNode};
+use crate::{DeviceIndex, Health, Latency, NodeError, StorageNode};
 
 /// The node in this process, for calls that are placed by the map of an epoch: they pass the same gate as
 /// those of other machines.
@@ -36,6 +36,10 @@ macro_rules! pass {
 crate::relay!(Gated, pass, {
     fn device(&self, name: &str) -> Option<DeviceIndex> {
         self.node.device(name)
+    }
+
+    fn latency(&self, device: DeviceIndex) -> Option<Arc<Latency>> {
+        self.node.latency(device)
     }
 
     fn health(&self) -> Health {

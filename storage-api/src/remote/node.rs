@@ -19,9 +19,9 @@ use crate::budget::grown;
 use crate::fair::{FairPermit, FairSemaphore, Flow};
 use crate::{
     BlockChecksums, BlockInfo, BlockKey, BlockWrite, DeviceIndex, Digest, DirectoryInfo, DirectoryKey,
-    DirectoryWrite, FragmentRead, Health, Item, ItemCopy, ItemKey, ListQuery, NodeError, Note, NoteReply,
-    ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage, ScanQuery,
-    Share, StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
+    DirectoryWrite, FragmentRead, Health, Item, ItemCopy, ItemKey, Latency, ListQuery, NodeError, Note,
+    NoteReply, ObjectKey, ObjectWrite, Page, Partition, Partitions, Promise, Row, RowDurability, ScanPage,
+    ScanQuery, Share, StorageNode, StoredVersion, Timestamp, Tree, WorkId, WorkItem, WorkKind,
 };
 
 /// Bounds of the calls to one peer. The default counts are [`grown`] on a large machine.
@@ -118,7 +118,7 @@ pub struct RemoteNode {
 pub struct Peer {
     party: Arc<Party>,
     link: Arc<Link>,
-    devices: RwLock<Vec<Arc<str>>>,
+    devices: RwLock<Vec<(Arc<str>, Arc<Latency>)>>,
     messages: Lane,
     blocks: Lane,
     meters: Meters,
@@ -182,7 +182,7 @@ impl RemoteNode {
 
     fn name(&self, device: DeviceIndex) -> Result<String, NodeError> {
         let devices = self.devices.read();
-        let name = devices.get(usize::from(device.0)).map(|name| name.to_string());
+        let name = devices.get(usize::from(device.0)).map(|(name, _)| name.to_string());
         name.ok_or_else(|| self.unavailable(format!("unknown device {}", device.0)))
     }
 
@@ -330,16 +330,21 @@ impl Deref for RemoteNode {
 #[async_trait]
 impl StorageNode for RemoteNode {
     fn device(&self, name: &str) -> Option<DeviceIndex> {
-        let index = |devices: &[Arc<str>]| devices.iter().position(|known| **known == *name);
+        let index =
+            |devices: &[(Arc<str>, Arc<Latency>)]| devices.iter().position(|(known, _)| **known == *name);
         let mut found = index(&self.devices.read());
         if found.is_none() {
             let mut devices = self.devices.write();
             found = index(&devices).or_else(|| {
-                devices.push(name.into());
+                devices.push((name.into(), Arc::default()));
                 Some(devices.len() - 1)
             });
         }
         found.and_then(|index| u16::try_from(index).ok()).map(DeviceIndex)
+    }
+
+    fn latency(&self, device: DeviceIndex) -> Option<Arc<Latency>> {
+        self.devices.read().get(usize::from(device.0)).map(|(_, latency)| latency.clone())
     }
 
     fn take_missed_writes(&self) -> bool {

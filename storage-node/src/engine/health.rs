@@ -1,8 +1,9 @@
 //! The health of one device, shared by everything that uses it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
-use kodiak_storage_api::NodeError;
+use kodiak_storage_api::{Latency, NodeError};
 use parking_lot::Mutex;
 
 use crate::engine::deadline::{Deadline, HUNG_TICKS};
@@ -26,6 +27,8 @@ pub struct Health {
     pub name: String,
     /// Whether its disk responds. That is independent of a [`Failure`].
     pub deadline: Deadline,
+    /// How long its reads and this process's writes take.
+    pub latency: Arc<Latency>,
     /// What replays have skipped since the device was opened.
     pub bad_sectors: Mutex<BadSectors>,
     /// The items that reads have failed on.
@@ -38,6 +41,8 @@ pub struct Health {
     catch_up_requests: AtomicU64,
     /// [`Health::catch_up_causes`] at the start of the last catch-up.
     caught_up: AtomicU64,
+    /// The same for the last one that reached every peer and copied everything.
+    fully_caught_up: AtomicU64,
 }
 
 impl Health {
@@ -46,6 +51,7 @@ impl Health {
         Health {
             name: name.to_owned(),
             deadline: Deadline::default(),
+            latency: Arc::default(),
             bad_sectors: Mutex::default(),
             suspects: Suspects::default(),
             level: 0.into(),
@@ -54,6 +60,7 @@ impl Health {
             failures: 0.into(),
             catch_up_requests: 1.into(),
             caught_up: 0.into(),
+            fully_caught_up: 0.into(),
         }
     }
 
@@ -95,6 +102,16 @@ impl Health {
     /// Records a catch-up that covers the first so many [causes](Health::catch_up_causes).
     pub fn set_caught_up(&self, causes: u64) {
         self.caught_up.store(causes, Ordering::Release);
+    }
+
+    /// Records that such a catch-up has left nothing out.
+    pub fn set_fully_caught_up(&self, causes: u64) {
+        self.fully_caught_up.store(causes, Ordering::Release);
+    }
+
+    /// Whether a catch-up that covers so many causes has left nothing out.
+    pub fn has_fully_caught_up(&self, causes: u64) -> bool {
+        self.fully_caught_up.load(Ordering::Acquire) >= causes
     }
 
     /// What failed and what the operator should do.

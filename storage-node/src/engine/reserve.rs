@@ -19,6 +19,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use kodiak_storage_api::NodeError;
 
+use crate::engine::disk::Space;
+
 /// New metadata always leaves this much. Each start grants it a new share, which would otherwise end at zero.
 const METADATA_FLOOR: u64 = 2 << 20;
 /// Below this, urgent writes get only a share. All shares together then leave space for compaction to move a block.
@@ -27,6 +29,9 @@ const URGENT_FLOOR: u64 = 16 << 20;
 const MAX_INDEX_ALLOWANCE: u64 = 2 << 30;
 /// Write-backs may take the space that stays free divided by this.
 const WRITE_BACK_DIVISOR: u64 = 7;
+/// Background copies leave clients this share of the file system above the reserve, and at least [`MIN_HEADROOM`].
+const HEADROOM_DIVISOR: u64 = 50;
+const MIN_HEADROOM: u64 = 16 << 20;
 /// Enough for the record of an object with much metadata and no inline data.
 const LARGE_RECORD: u64 = 32 << 10;
 
@@ -119,6 +124,17 @@ impl Reserve {
         let free = free.saturating_sub(LARGE_RECORD);
         let taken = self.metadata.load(Relaxed) + LARGE_RECORD;
         free >= self.size() || free >= METADATA_FLOOR && taken <= free / WRITE_BACK_DIVISOR
+    }
+
+    /// Whether a background copy of `len` bytes leaves the clients their headroom.
+    pub fn admits_copy(&self, len: u64, space: Space) -> bool {
+        let kept = self.size().saturating_add(Reserve::headroom(space.total));
+        space.available.saturating_sub(kept) >= len.max(1)
+    }
+
+    /// The space above the reserve of a file system of `total` bytes that only clients may take.
+    pub fn headroom(total: u64) -> u64 {
+        (total / HEADROOM_DIVISOR).max(MIN_HEADROOM)
     }
 
     /// Whether deletes have used so much of their share that they need compaction to continue.

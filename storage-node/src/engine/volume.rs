@@ -366,6 +366,13 @@ impl Tail {
         Ok(self.limits.reserve.has_space_for_write_back(space.available.saturating_add(self.preallocated())))
     }
 
+    /// See [`Reserve::admits_copy`].
+    pub fn has_space_for_copy(&self, len: u64) -> Result<bool, NodeError> {
+        let mut space = self.set.disk.space(&self.set.folder).map_err(|error| fault::response(&error))?;
+        space.available = space.available.saturating_add(self.preallocated());
+        Ok(self.limits.reserve.admits_copy(len, space))
+    }
+
     /// The bytes after the end of the log that the file system no longer counts as free.
     fn preallocated(&self) -> u64 {
         if self.current.is_none() || self.set.is_on_btrfs { 0 } else { self.allocated - self.position }

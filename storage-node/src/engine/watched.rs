@@ -4,6 +4,8 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 
+use kodiak_storage_api::Access;
+
 use crate::engine::disk::{Disk, DiskFile, Space};
 use crate::engine::fault::{self, Fault};
 use crate::engine::health::{Failure, Health};
@@ -97,6 +99,7 @@ impl DiskFile for Watched<dyn DiskFile> {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let _stopwatch = self.health.latency.clone().begin(Access::Read);
         self.retried(|| self.inner.read_at(buffer, offset))
     }
 
@@ -106,6 +109,7 @@ impl DiskFile for Watched<dyn DiskFile> {
     }
 
     fn read_pages_at(&self, pages: &mut [u8], offset: u64) -> io::Result<()> {
+        let _stopwatch = self.health.latency.clone().begin(Access::Read);
         self.retried(|| self.inner.read_pages_at(pages, offset))
     }
 

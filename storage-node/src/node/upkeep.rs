@@ -63,6 +63,17 @@ impl Node {
         self.devices.slots().any(|slot| slot.health.is_ok() && slot.health.is_catching_up())
     }
 
+    /// Makes every device catch up. The result tells whether each working one has since compared itself with all its peers,
+    /// and has copied every write from before this call.
+    pub fn begin_catch_up(&self) -> impl Fn() -> bool + Send + Sync + use<> {
+        let request = |slot: &Slot| {
+            slot.health.request_catch_up();
+            (slot.health.clone(), slot.health.catch_up_causes())
+        };
+        let requests: Vec<_> = self.devices.slots().map(request).collect();
+        move || requests.iter().all(|(health, causes)| !health.is_ok() || health.has_fully_caught_up(*causes))
+    }
+
     /// Updates the free space in [`Node::status`], which can otherwise be a moment old. Blocks.
     pub fn measure_space(&self) {
         for device in self.devices.open() {

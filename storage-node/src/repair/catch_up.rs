@@ -42,6 +42,9 @@ impl Repairer {
                 let healed = self.catch_up(index, &pace).await;
                 super::count_repairs(&health.name, &Pass { healed, ..Pass::default() });
                 attempts = if healed.away == 0 && healed.failed == 0 { 0 } else { (attempts + 1) % ATTEMPTS };
+                if healed.away == 0 && healed.failed == 0 {
+                    health.set_fully_caught_up(causes);
+                }
                 if attempts == 0 {
                     health.set_caught_up(causes);
                 }

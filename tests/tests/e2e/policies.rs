@@ -80,6 +80,8 @@ async fn an_erasure_code_begins_in_a_running_cluster_and_outlives_two_of_its_mac
         text.contains("cold (erasure code 4+2) survives the loss of any 2 disks or any 2 nodes"),
         "{text}"
     );
+    // Otherwise the two nodes could have acknowledged a block of the first policy alone, and the reset below is refused.
+    kodiak(&["cluster", "set-replicas", "5", "--data", &cluster.path("n2")])?;
     cluster.wait("n1", |status| settled(status, 6))?;
 
     let first = Client::log_in(&stores[0]).await?;

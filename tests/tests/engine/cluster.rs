@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use crate::coordinator::Coordinator;
 use crate::mount::Mount;
 use crate::small::SmallDisk;
-use crate::{BALLAST, MIB, RESERVE};
+use crate::{BALLAST, HEADROOM, MIB, RESERVE};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Layout {
@@ -101,7 +101,8 @@ impl Cluster {
             compaction_interval: u64::MAX,
             ..NodeSettings::default()
         };
-        let mount = |_| Mount::new(RESERVE + BALLAST + random.random_range(14..30) * MIB);
+        let kept = RESERVE + if layout.needed_when_moved.is_some() { HEADROOM } else { 0 };
+        let mount = |_| Mount::new(kept + BALLAST + random.random_range(14..30) * MIB);
         let mounts = layout.disks.iter().map(mount).collect();
 
         let skipped_micros = Arc::new(AtomicU64::new(0));

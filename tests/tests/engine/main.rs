@@ -36,6 +36,8 @@ use crate::workload::Run;
 const MIB: u64 = 1 << 20;
 /// The default reserve of a small disk.
 const RESERVE: u64 = 16 * MIB;
+/// What a move leaves to clients on a small disk.
+const HEADROOM: u64 = 16 * MIB;
 const BALLAST: u64 = 4 * MIB;
 /// Smaller objects are replicated with their records, also under erasure coding.
 const ERASURE_INLINE_MAX: usize = 16 << 10;

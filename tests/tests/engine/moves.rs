@@ -6,7 +6,7 @@ use rand::seq::IndexedRandom;
 
 use crate::model::{Name, Register, Value};
 use crate::workload::Run;
-use crate::{ERASURE_INLINE_MAX, MIB, RESERVE};
+use crate::{ERASURE_INLINE_MAX, HEADROOM, MIB, RESERVE};
 
 impl Run {
     /// Moves a version to the policy that it is not in. Returns false if it is refused or has no blocks.
@@ -27,7 +27,8 @@ impl Run {
                     return true;
                 }
                 Err(error) => {
-                    let is_full = before.min(self.cluster.least_available()) < RESERVE + size + 2 * MIB;
+                    let is_full =
+                        before.min(self.cluster.least_available()) < RESERVE + HEADROOM + size + 2 * MIB;
                     assert!(self.in_outage || is_full, "the move of {name} failed: {error}");
                     self.note_failure(name.bucket, size);
                     return false;

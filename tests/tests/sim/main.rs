@@ -304,8 +304,8 @@ fn nothing_of_the_plane_is_lost_left_over_or_misplaced() {
     let seeds = seeds(0..300);
     let (mut runs, mut all) = (0, Moved::default());
     let has_moved = |all: Moved, runs| all.changes > runs && 4 * all.wiped > runs && all.fragments > runs;
-    // Few runs end with fragments, so a small sample can fall short by chance. It then gets up to 30 more seeds.
-    for seed in seeds.start..seeds.end + 30 {
+    // Few runs end with fragments, so a small sample can fall short by chance. It then gets up to 90 more seeds.
+    for seed in seeds.start..seeds.end + 90 {
         if seed >= seeds.end && has_moved(all, runs) {
             break;
         }

@@ -83,6 +83,15 @@ fn raised_records_no_longer_cap_a_later_policy_and_the_blocks_stay() {
 }
 
 #[test]
+fn a_code_raises_the_blocks_of_the_first_policy_only_if_they_survive_less() {
+    for (code, expected) in [("4+2", &[5, 5, 3, 6, 5][..]), ("4+3", &[7, 7, 7, 7]), ("2+1", &[3, 3, 3, 3])] {
+        let map = with_code(&testing::map(3, 0, 3, 5), "cold", code);
+        assert_eq!(Vec::from_iter(placement(&map).rings().map(|ring| ring.replicas())), expected, "{code}");
+        assert!(survives(&map, 0).0 >= survives(&map, 1).0, "{code}");
+    }
+}
+
+#[test]
 fn records_that_have_enough_replicas_get_no_ring() {
     let map = capped("2+1");
     assert_eq!(count(3, "first").apply(&map), Ok(None));

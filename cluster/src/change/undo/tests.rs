@@ -50,7 +50,8 @@ fn cut_trees(map: &ClusterMap) -> Vec<Tree> {
 
 #[test]
 fn the_raise_of_a_new_policy_is_taken_back_and_the_policy_stays() {
-    let protection = Protection::Erasure("4+2".parse().unwrap());
+    // Three parity fragments survive more than three replicas, so the blocks are raised too.
+    let protection = Protection::Erasure("3+3".parse().unwrap());
     let name = "wide".to_owned();
     let new =
         NewPolicy { name, protection, replicas: 0, part_power: None, default: false, mode: Mode::Strict };

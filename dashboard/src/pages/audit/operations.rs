@@ -69,6 +69,8 @@ const OPERATIONS: &[(&[&str], Verb, &[Slot])] = &[
     (&["DeleteObjects"], BYPASS, &[BUCKET]),
     (&["RewindBucket"], REWIND, &[BUCKET, Value("to")]),
     (&["MoveBucket"], MOVE, &[BUCKET, Detail(t("storage policy"), "to")]),
+    (&["PauseBucketMove"], PAUSE, &[Resource(t("the move of bucket"))]),
+    (&["ResumeBucketMove"], RESUME, &[Resource(t("the move of bucket"))]),
     (&["StartImport"], START_IMPORT, &[BUCKET]),
     (&["ScanImportSource"], SCAN_IMPORT, &[BUCKET]),
     (&["FinishImport"], FINISH_IMPORT, &[BUCKET]),

@@ -1,5 +1,7 @@
 //! Makes a bucket's records, its listing and the store's own data as safe as the policy that its blocks move to.
 
+mod describe;
+
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -10,7 +12,6 @@ use kodiak_storage_api::{Placement, Policy, PolicyIndex, Protection, Tolerance};
 use super::{records, replicas};
 use crate::command::{Command, Context, Effect, Outcome};
 use crate::local::{self, Contents, Request};
-use crate::output::complain;
 use crate::output::redirect::pause;
 use crate::progress::Progress;
 use crate::review::Review;
@@ -33,6 +34,15 @@ pub struct PrepareMove {
     /// The content bytes that leave a policy, as POLICY=BYTES. Repeatable.
     #[arg(long, value_parser = parse_leaving)]
     leaving: Vec<(String, u64)>,
+    /// The part of those bytes that is stored in records so far.
+    #[arg(long, default_value_t = 0)]
+    from_records: u64,
+    /// A policy with segments of the bucket's large objects, which do not move. Repeatable.
+    #[arg(long)]
+    segments: Vec<String>,
+    /// Bytes a second. Default: `storage.repair.rate`.
+    #[arg(long)]
+    rate: Option<u64>,
     /// Only check, and say what would change.
     #[arg(long)]
     dry_run: bool,
@@ -64,6 +74,10 @@ struct Move {
     to: PolicyIndex,
     /// Without `to`, and without the policies that nothing leaves.
     leaving: Vec<(PolicyIndex, u64)>,
+    /// The bytes of `leaving` that are stored in the records.
+    from_records: u64,
+    /// The policies that hold segments of its large objects.
+    segments: Vec<PolicyIndex>,
     /// The policies whose records the bucket depends on: its own, and those with internal data.
     depends_on: Vec<PolicyIndex>,
     raise: Raise,
@@ -93,7 +107,7 @@ fn prepare_move(folder: &Path, needs: &PrepareMove) -> Result<()> {
         plan.check_space(&review, &after).context("cannot move the bucket (--force skips this check)")?;
     }
 
-    plan.describe(&review.placement, &after);
+    plan.describe(&review, &after, needs.rate);
     if needs.dry_run {
         return Ok(());
     }
@@ -107,12 +121,6 @@ fn policy(placement: &Placement, index: PolicyIndex) -> &Policy {
 
 fn listing_replicas(placement: &Placement) -> usize {
     placement.accounts.replicas().min(placement.containers.replicas())
-}
-
-fn weaker(mut one: Tolerance, other: Tolerance) -> Tolerance {
-    one.disks = one.disks.min(other.disks);
-    one.nodes = one.nodes.min(other.nodes);
-    one
 }
 
 /// Such as `the loss of any 2 disks or any 1 node`.
@@ -150,8 +158,10 @@ impl Move {
         let all = placement.policies().map(|(index, _)| index);
         let depends_on =
             all.filter(|index| *index == records || internal.contains(&index.0.into())).collect();
-        let raise = review.plan_raise(target.equivalent_replicas().try_into()?, &internal, records);
-        Ok(Move { records, to, leaving, depends_on, raise })
+        let raise = review.plan_raise(target, &internal, records);
+        let segments =
+            needs.segments.iter().map(|name| Ok(records::find(placement, name)?.0)).collect::<Result<_>>()?;
+        Ok(Move { records, to, leaving, from_records: needs.from_records, segments, depends_on, raise })
     }
 
     fn adds_replicas(&self, placement: &Placement) -> bool {
@@ -208,52 +218,22 @@ impl Move {
             review.check_accepts_blocks(policy(after, self.to))?;
         }
 
-        let leaving =
-            Vec::from_iter(self.leaving.iter().map(|(index, bytes)| (policy(after, *index), *bytes)));
         let mut incoming = review.incoming_with_backfills(after);
-        for (device, bytes) in moved_bytes(&leaving, policy(after, self.to)) {
+        for (device, bytes) in moved_bytes(&self.sources(after), policy(after, self.to)) {
             let sum = incoming.entry(device).or_default();
             *sum = sum.saturating_add(bytes);
         }
-        review.check_spare_bytes(&incoming)
+        review.check_copy_fits(&incoming)
     }
 
-    fn describe(&self, before: &Placement, after: &Placement) {
-        let listings = listing_replicas(before);
-        if listings < listing_replicas(after) {
-            complain(format_args!(
-                "Accounts and containers go from {listings} to {} replicas.",
-                listing_replicas(after)
-            ));
-        }
-        for ((_, old), (_, new)) in before.policies().zip(after.policies()) {
-            let name = &old.name;
-            let records = before.record_holder(old).record_replicas();
-            let raised = after.record_holder(new).record_replicas();
-            if old.protection == Protection::Replicated && old.ring.replicas() < new.ring.replicas() {
-                complain(format_args!(
-                    "{name} goes from {} to {} replicas, with all its objects.",
-                    old.ring.replicas(),
-                    new.ring.replicas()
-                ));
-            } else if records < raised {
-                complain(format_args!(
-                    "The records and small objects of {name} go from {records} to {raised} replicas."
-                ));
-            }
-        }
-
-        // No more than `kodiak status` says of each policy, although a bucket with more record replicas may survive more.
-        let reported = |placement: &Placement, blocks: PolicyIndex| {
-            weaker(self.survives(placement, blocks), placement.tolerance(policy(placement, blocks)))
+    /// The content bytes that leave each ring.
+    fn sources<'p>(&self, placement: &'p Placement) -> Vec<(&'p Policy, u64)> {
+        let blocks = |(index, bytes): &(PolicyIndex, u64)| {
+            let inline = if *index == self.records { self.from_records } else { 0 };
+            (policy(placement, *index), bytes.saturating_sub(inline))
         };
-        let leaving = self.leaving.iter().map(|(index, _)| reported(before, *index));
-        let now = leaving.fold(reported(before, self.to), weaker);
-        complain(format_args!(
-            "The bucket now survives {}. After the move it survives {}.",
-            failures(now),
-            failures(reported(after, self.to))
-        ));
+        let records = placement.record_holder(policy(placement, self.records));
+        self.leaving.iter().map(blocks).chain([(records, self.from_records)]).collect()
     }
 
     fn raise(&self, folder: &Path, placement: &Placement) -> Result<()> {

@@ -48,9 +48,16 @@ pub fn add_policy(folder: &Path, mut new: NewPolicy, class: Option<&str>, force:
         .iter()
         .filter_map(|index| before.objects.get(*index))
         .filter(|it| it.equivalent_replicas() < needed);
-    let (raised, fixed): (Vec<&Policy>, Vec<&Policy>) =
-        weaker.partition(|it| it.protection == Protection::Replicated);
+    let (raised, mut fixed): (Vec<&Policy>, Vec<&Policy>) = weaker.partition(|it| {
+        it.protection == Protection::Replicated
+            && new.protection.outlasts_blocks(new.replicas.into(), it.ring.replicas())
+    });
     let coded = check_replicas(folder, &new, &raised, &fixed, force)?;
+    if let CodedRecords::Raised(count) = &coded {
+        for weaker in &count.policies {
+            say!("{weaker} holds internal data, so with {name} its records need {needed} replicas.");
+        }
+    }
     for Policy { name: weaker, .. } in &raised {
         say!(
             "{weaker} holds internal data, so with {name} it needs {needed} replicas, like accounts and containers."
@@ -72,16 +79,17 @@ pub fn add_policy(folder: &Path, mut new: NewPolicy, class: Option<&str>, force:
         }
     }
     raise_records(folder, &name, coded)?;
+    fixed.retain(|it| it.protection != Protection::Replicated);
     for Policy { name: weaker, .. } in fixed {
         complain(format_args!(
             "Warning: large internal objects, such as images and volumes, stay in {weaker}, whose erasure code \
-             survives less than {name}."
+             survives less than {name}. Move them with `kodiak bucket move --internal --to {name}`."
         ));
     }
     report(folder)
 }
 
-/// What happens to the records of the erasure-coded policies that hold internal data.
+/// What happens to the records of the policies that hold internal data, and whose blocks get no further replicas.
 enum CodedRecords {
     Sufficient,
     Raised(RecordCount),
@@ -114,7 +122,13 @@ fn check_replicas(
     let replicas = new.protection.equivalent_replicas(new.replicas.into()).try_into()?;
     let mut review = Review::gather(folder)?;
     review.assume(&Change::AddPolicy(new.clone()))?;
-    let coded = plan_records(&review, fixed, replicas);
+    let coded = match plan_records(&review, fixed, replicas) {
+        // The addition itself raises the records of a replicated first policy.
+        CodedRecords::Blocked(obstacle) if fixed.iter().any(|it| it.protection == Protection::Replicated) => {
+            return Err(obstacle);
+        }
+        coded => coded,
+    };
 
     let index = |name: &String| records::find(&review.placement, name).map(|(index, _)| index);
     let whole = raised.iter().map(|policy| index(&policy.name)).collect::<Result<_>>()?;
@@ -134,12 +148,6 @@ fn raise_records(folder: &Path, added: &str, coded: CodedRecords) -> Result<()> 
              prints the command that raises them."
         )),
         CodedRecords::Raised(count) => {
-            for name in &count.policies {
-                say!(
-                    "{name} holds internal data, so with {added} its records need {} replicas.",
-                    count.replicas
-                );
-            }
             records::raise(folder, count).with_context(|| {
                 format!("added {added}, but could not raise the records. See `kodiak status`")
             })?;

@@ -66,9 +66,14 @@ fn raise(folder: &Path, arguments: SetReplicas) -> Result<()> {
         return set_records(folder, RecordCount::new(replicas, policies), force);
     }
     let review = Review::gather(folder)?;
+    let is_replicated = |name: &String| {
+        review.placement.find_policy(name).is_some_and(|(_, it)| it.protection == Protection::Replicated)
+    };
     // The first policy follows the strongest one.
     let is_selected = |index: PolicyIndex, name: &str| {
-        index.0 == 0 || policies.is_empty() || policies.iter().any(|it| it.eq_ignore_ascii_case(name))
+        index.0 == 0 && policies.iter().any(is_replicated)
+            || policies.is_empty()
+            || policies.iter().any(|it| it.eq_ignore_ascii_case(name))
     };
     let whole = review.placement.policies().filter(|(index, it)| {
         it.protection == Protection::Replicated

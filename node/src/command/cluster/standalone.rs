@@ -54,7 +54,8 @@ pub fn status(folder: &Path, settings: &Settings, with_jobs: bool) -> Result<(Va
     }
     let is_usable = |_: &str, name: &str| health.iter().any(|it| it.name == name && it.problem.is_none());
     let reported = readiness.map_or(0, |readiness| readiness.unavailable_partitions);
-    let unavailable = partitions_without_quorum(&placement, is_usable).max(reported);
+    let emptied = crate::health::emptied_trees(settings, &placement);
+    let unavailable = partitions_without_quorum(&placement, &emptied, is_usable).max(reported);
     // An only replica is served while it moves.
     if ring.replicas() > 1 || health.iter().any(|it| it.problem.is_some()) {
         text += &describe_lost_quorum(unavailable);

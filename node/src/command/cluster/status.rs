@@ -143,7 +143,9 @@ fn unavailable_partitions(
         usable.extend(working.map(|device| (status.name.as_str(), device.name.as_str())));
     }
     let placement = map.placement(placement::key(settings)?)?;
-    Ok(partitions_without_quorum(&placement, |node, device| usable.contains(&(node, device))))
+    let is_up = statuses.iter().flatten().any(|status| status.name == settings.cluster.node);
+    let emptied = if is_up { crate::health::emptied_trees(settings, &placement) } else { Vec::new() };
+    Ok(partitions_without_quorum(&placement, &emptied, |node, device| usable.contains(&(node, device))))
 }
 
 /// Members whose users are not those that most have; the first in the map decide a tie. Who does not answer, or runs a

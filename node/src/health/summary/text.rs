@@ -7,6 +7,7 @@ use bytesize::ByteSize;
 use super::{Class, Count, Health, Repair, Space, Summary, used_percent};
 use crate::finding::{Code, Finding, Severity};
 use crate::health::margin::{Margin, Margins};
+use crate::health::zones::Level;
 use crate::health::{Transfers, moves};
 use crate::text::count;
 
@@ -19,7 +20,7 @@ fn tolerance(margins: &Margins) -> String {
 
 fn risks_data(finding: &Finding) -> bool {
     let stops_a_service = finding.is(Code::NO_FAILOVER) || finding.is(Code::NO_SPARE_HOST);
-    finding.severity == Severity::Unprotected && !stops_a_service
+    finding.severity == Severity::Unprotected && !stops_a_service && !finding.is(Code::ZONE_UNPROTECTED)
 }
 
 impl fmt::Display for Margin {
@@ -84,11 +85,14 @@ impl Summary {
     pub(crate) fn lines(&self) -> Vec<(&'static str, String)> {
         let Summary { health, nodes, devices, may_fail, space, repair, objects, .. } = self;
         let verdict = match (health, self.unavailable_partitions) {
-            (Health::Unprotected, _) if !self.findings.iter().any(risks_data) => {
-                format!("{health}: everything works, but one failed node would stop a service")
+            (Health::Unprotected, _) if self.findings.iter().any(risks_data) => {
+                format!("{health}: everything works, but one failed disk would lose data")
+            }
+            (Health::Unprotected, _) if self.findings.iter().any(|it| it.is(Code::ZONE_UNPROTECTED)) => {
+                format!("{health}: everything works, but one failed zone or region would stop requests")
             }
             (Health::Unprotected, _) => {
-                format!("{health}: everything works, but one failed disk would lose data")
+                format!("{health}: everything works, but one failed node would stop a service")
             }
             (_, 0) => health.to_string(),
             (_, 1) => format!("{health}: 1 partition is unavailable"),
@@ -107,8 +111,11 @@ impl Summary {
             lines.extend(self.policies.iter().map(|policy| ("Policy", policy.to_string())));
             lines.extend(self.classes.iter().map(|class| ("Class", class.to_string())));
             lines.extend(self.failover.lines());
+            lines.push(("May fail", may_fail));
+            for (label, level) in [("Zones", &self.zones), ("Regions", &self.regions)] {
+                lines.extend(level.iter().filter_map(Level::line).map(|line| (label, line)));
+            }
             lines.extend([
-                ("May fail", may_fail),
                 ("Space", space.to_string()),
                 ("Repair", repair.to_string()),
                 (

@@ -108,7 +108,7 @@ pub struct Devices<'a> {
     pub roles: &'a Roles,
     pub witness: &'a Arc<Witness>,
     pub membership: Option<&'a Arc<Membership>>,
-    pub store: &'a Store,
+    pub store: &'a Arc<Store>,
     pub member: Option<&'a Serving>,
     pub gate: &'a Arc<Gate>,
     pub mirror: &'a Arc<Mirror>,

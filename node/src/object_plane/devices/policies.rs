@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use kodiak_cluster::NewPolicy;
-use kodiak_cluster::change::ReplicaCount;
+use kodiak_cluster::change::{RecordCount, ReplicaCount};
 use kodiak_ring::{PolicyIndex, RingBuilder};
 use kodiak_storage_api::{Placement, Policy, Protection, check_policy_name};
 use toml_edit::{Item, value};
@@ -32,8 +32,16 @@ impl Devices<'_> {
         let (new, class) = new.split_class();
         let (own, asked) = (folder.clone(), new.clone());
         let file = current.with(move |settings| new_ring(&own, settings, &asked, class.as_deref())).await?;
-        let needed = new.protection.equivalent_replicas(file.ring.replicas() as usize);
-        if let waiting @ 1.. = self.grow(current, needed, [0].into()).await? {
+        let (own, first) = (file.ring.replicas() as usize, &current.placement.objects[0]);
+        let needed = new.protection.equivalent_replicas(own);
+        let waiting = match first.protection {
+            Protection::Replicated if !new.protection.outlasts_blocks(own, first.ring.replicas()) => {
+                let count = RecordCount::new(needed.try_into()?, vec![first.name.clone()]);
+                self.raise_records(current, folder.clone(), count).await?
+            }
+            _ => self.grow(current, needed, [0].into()).await?,
+        };
+        if waiting > 0 {
             return Ok(waiting);
         }
         current.settings = current.with(move |settings| configure(&folder, settings, &new, &file)).await?;
@@ -43,7 +51,11 @@ impl Devices<'_> {
 
     pub(super) async fn set_replicas(&self, current: &mut Current, count: ReplicaCount) -> Result<usize> {
         let mut selected = selected(&current.placement, &count)?;
-        selected.insert(0);
+        // An erasure-coded policy stands only for accounts and containers.
+        if selected.iter().any(|index| current.placement.objects[*index].protection == Protection::Replicated)
+        {
+            selected.insert(0);
+        }
         self.grow(current, count.replicas.into(), selected).await
     }
 
@@ -95,8 +107,10 @@ fn selected(placement: &Placement, count: &ReplicaCount) -> Result<BTreeSet<usiz
         if policy.protection == Protection::Replicated {
             ensure!(has <= replicas, "policy {name} has {has} replicas, and cannot be reduced to {replicas}");
         } else {
-            let raises_first =
-                policies[0].protection == Protection::Replicated && policies[0].ring.replicas() < replicas;
+            let first = &policies[0];
+            let raises_first = first.protection == Protection::Replicated
+                && (placement.record_holder(first).record_replicas() < replicas
+                    || policy.protection.outlasts_blocks(has, first.ring.replicas()));
             ensure!(
                 policy.equivalent_replicas() == replicas && !raises_first,
                 "policy {name} is erasure-coded, so it has no replica count"

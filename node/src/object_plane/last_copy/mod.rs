@@ -7,6 +7,8 @@ pub(super) mod affinity;
 mod fragments;
 mod outside;
 
+use std::sync::Arc;
+
 use anyhow::{Context, Result, ensure};
 use kodiak_proxy::store::Store;
 use kodiak_storage_api::{Map, Mode, Partition, Replica, Tree};
@@ -40,15 +42,15 @@ impl<'a> Departure<'a> {
     }
 
     /// Succeeds only if the other devices are known to have everything.
-    pub async fn check(self, store: &Store) -> Result<()> {
+    pub async fn check(self, store: &Arc<Store>) -> Result<()> {
         let map = store.current_map();
         let node = map.node(self.node).with_context(|| format!("node {} is unknown", self.node))?;
         let index = self.device.map(|name| node.device(name));
-        let leaves = |it: &Replica| {
-            std::sync::Arc::ptr_eq(&it.node, node) && index.is_none_or(|index| index == Some(it.device))
-        };
+        let leaves =
+            |it: &Replica| Arc::ptr_eq(&it.node, node) && index.is_none_or(|index| index == Some(it.device));
         let survey = Survey { responses: readiness::ask_devices(&map).await, leaves: &leaves };
-        for tree in map.trees() {
+        let emptied: Vec<Tree> = store.emptied_policies().await.into_iter().map(Tree::Blocks).collect();
+        for tree in map.trees().into_iter().filter(|tree| !emptied.contains(tree)) {
             let codec = if let Tree::Blocks(policy) = tree { map.codec(policy)? } else { None };
             if let Some(codec) = codec {
                 Box::pin(fragments::check(store, &map, &survey, tree, &codec)).await?;

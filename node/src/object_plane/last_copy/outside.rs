@@ -66,7 +66,7 @@ impl Departure<'_> {
             }
             nodes.insert(name.clone(), node.clone());
         }
-        runtime.block_on(async { self.check(&*Store::new(placement, &nodes, clock.clone())?).await })
+        runtime.block_on(async { self.check(&Store::new(placement, &nodes, clock.clone())?).await })
     }
 
     /// Opens the devices that stay and hold their own disks.

@@ -6,11 +6,13 @@
 //! ring's that are near, then near ones that stand in, and others only where those fail. In a policy that is
 //! `available` others stand in for those that fail, too. A write is acknowledged when a majority's number of devices has it on stable storage; the repair brings it home.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kodiak_storage_api::{
-    BlockKey, BlockWrite, DataId, Extent, Health, Mode, NodeError, ObjectPath, PolicyIndex, Replica,
-    STAND_INS, Seat, Tree,
+    BlockKey, BlockWrite, DataId, Extent, Mode, NodeError, ObjectPath, PolicyIndex, Replica, STAND_INS, Seat,
+    Tree,
 };
 
 use super::affinity::WriteAffinity;
@@ -30,14 +32,15 @@ impl Store {
     /// Writes one block to a majority of its replicas, or with a write affinity to so many devices: on stable
     /// storage there when this returns.
     pub(super) async fn write_block(
-        &self,
+        self: &Arc<Self>,
         owner: &ObjectPath,
         policy: PolicyIndex,
         id: (DataId, u32),
         (digest, data): ([u8; 32], Bytes),
         in_flight: &InFlight,
     ) -> Result<(), StoreError> {
-        self.by_newest_map(|| self.place_block(owner, policy, id, (digest, data.clone()), in_flight)).await
+        self.by_newest_map(|| self.place_block(owner, policy, id, (digest, data.clone()), in_flight)).await?;
+        if id.1 == 0 { self.note_first_block(policy).await } else { Ok(()) }
     }
 
     #[boxed]
@@ -71,6 +74,15 @@ impl Store {
             return Ok(quorum::write_any(quorum::majority(copies), copies, targets, write).await?);
         }
         handoff::give(handoff::stand_ins(&self.map(), place, &replicas), |replica| write(0, replica));
+        if replicas.iter().any(Replica::is_backlogged) {
+            // Such a device gets the block only if the majority needs it. Otherwise repair brings it.
+            let majority = quorum::majority(replicas.len());
+            let (backlogged, mut targets): (Vec<_>, Vec<_>) =
+                replicas.into_iter().partition(Replica::is_backlogged);
+            let copies = targets.len().max(majority);
+            targets.extend(backlogged);
+            return Ok(quorum::write_any(majority, copies, targets, |replica| write(0, replica)).await?);
+        }
         quorum::write(replicas, write).await?;
         Ok(())
     }
@@ -152,7 +164,7 @@ async fn read_from(
     key: BlockKey,
     range: &std::ops::Range<u32>,
 ) -> Result<Bytes, NodeError> {
-    let health: Vec<Health> = replicas.iter().map(|replica| replica.node.health()).collect();
+    let health = hedge::health_of(replicas);
     let ask = |index: usize| {
         let (replica, range) = (replicas[index].clone(), range.clone());
         async move {

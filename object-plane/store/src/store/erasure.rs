@@ -104,6 +104,9 @@ impl Fragments {
 
     /// The fragment itself; or, if it cannot be read or is late, from the same range of others.
     async fn read_fragment(&self, fragment: usize, range: Range<u32>) -> Result<Bytes, NodeError> {
+        if self.is_slow(fragment) {
+            return self.decode(&self.gather(None, range).await?, fragment);
+        }
         let mut direct = pin!(self.fetch(fragment, range.clone()));
         let read = match hedge::late(self.health(fragment)) {
             Some(late) => timeout(late + hedge::PIECE_SLACK, direct.as_mut()).await,
@@ -133,9 +136,13 @@ impl Fragments {
         range: Range<u32>,
     ) -> Result<Vec<Option<Bytes>>, NodeError> {
         let (all, needed) = (self.codec.code().fragments(), self.codec.code().data());
-        let others: Vec<usize> = (0..all).filter(|other| Some(*other) != failed).collect();
-        // Ranks parity last, even if it is nearer.
-        let rank = |other: &usize| if *other < needed { self.health(*other) } else { Health::Down };
+        let (slow, mut others): (Vec<usize>, Vec<usize>) =
+            (0..all).filter(|other| Some(*other) != failed).partition(|other| self.is_slow(*other));
+        others.extend(&slow);
+        // Ranks parity after the data, even if it is nearer, and slow devices last.
+        let rank = |other: &usize| {
+            if *other < needed && !slow.contains(other) { self.health(*other) } else { Health::Down }
+        };
         let health: Vec<Health> = others.iter().map(rank).collect();
         let fetch = |index: usize| self.fetch(others[index], range.clone());
         let (answers, mut errors) = hedge::ask(&health, needed, hedge::PIECE_SLACK, fetch).await;
@@ -163,7 +170,7 @@ impl Fragments {
         range: &Range<u32>,
     ) -> hedge::Answers<Bytes> {
         let key = self.key.of_fragment(fragment);
-        let health: Vec<Health> = devices.iter().map(|device| device.node.health()).collect();
+        let health = hedge::health_of(devices);
         let read = |index: usize| {
             let read = devices[index].node.read_fragment(devices[index].device, key, range.clone());
             async move { self.accept(fragment, read.await?).await }
@@ -195,6 +202,10 @@ impl Fragments {
             self.check_bytes(fragment, &rebuilt).inspect_err(|_| self.suspect())?;
         }
         Ok(rebuilt)
+    }
+
+    fn is_slow(&self, fragment: usize) -> bool {
+        self.replicas.get(fragment).is_some_and(Replica::is_slow)
     }
 
     fn health(&self, fragment: usize) -> Health {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kodiak_storage_api::{Health, NodeError};
+use kodiak_storage_api::{Health, NodeError, Replica};
 
 /// A piece of a block takes this much longer than a message before another replica is asked for it too: it may
 /// come from a disk that is busy.
@@ -64,6 +64,14 @@ where
         }
     }
     (answers, errors)
+}
+
+/// What [`ask`] orders replicas by. A slow device is asked as late as one that is down.
+pub(super) fn health_of(replicas: &[Replica]) -> Vec<Health> {
+    let health = |replica: &Replica| {
+        if replicas.len() > 1 && replica.is_slow() { Health::Down } else { replica.node.health() }
+    };
+    replicas.iter().map(health).collect()
 }
 
 fn rank(health: Health) -> (u8, u32) {

@@ -46,6 +46,7 @@ mod reserve;
 mod rows;
 mod settings;
 mod shards;
+mod slow;
 pub mod transfer;
 mod upgrade;
 mod upload;
@@ -83,8 +84,8 @@ pub use kodiak_storage_api::{Nodes, Placement, PlacementError};
 pub use lifecycle::LifecycleSettings;
 pub use listing::go_on_after;
 pub use moves::{
-    Amount, DataLocation, MovePlan, MoveReport, Moves, Outcome as MoveOutcome, Stored, Target, Throttle,
-    data_policy,
+    Amount, DataLocation, MovePlan, MoveReport, Moves, Outcome as MoveOutcome, SERVICES_ACCOUNT, Stored,
+    Target, Throttle, data_policy, is_movable_service_container,
 };
 pub use names::{AdoptError, BucketNames, NameCollision, is_user_account, valid_bucket_name};
 pub use object_lock::{
@@ -96,6 +97,7 @@ pub use reaper::ReaperSettings;
 pub use records::{LEASE, OUTLAST};
 pub use settings::BucketSetting;
 pub use shards::Whose;
+pub use slow::SlowDevice;
 pub use upgrade::Peer;
 pub use upload::{Staged, Upload};
 pub(crate) use versions::Removal;
@@ -121,6 +123,8 @@ use upload::DataIds;
 
 /// How long a request waits for a map that other nodes have already.
 const MAP_PATIENCE: Duration = Duration::from_secs(2);
+/// The maps that one step may try. A change of the policies makes several within milliseconds.
+const MAP_ATTEMPTS: usize = 8;
 
 /// What S3 appends to the ETag of a Swift large object. S3 clients take an ETag without a dash for the MD5
 /// of the content.
@@ -211,6 +215,7 @@ pub struct Store {
     upload_memory: UploadMemory,
     download_memory: DownloadMemory,
     read_faults: Arc<erasure::ReadFaults>,
+    slow_devices: parking_lot::Mutex<Vec<SlowDevice>>,
     encryption: encryption::EncryptionState,
     /// Their threads begin with the first upload that needs them.
     hashers: OnceLock<Hashers>,
@@ -330,6 +335,7 @@ impl Store {
             upload_memory: UploadMemory::default(),
             download_memory: DownloadMemory::default(),
             read_faults: Arc::default(),
+            slow_devices: Default::default(),
             encryption: Default::default(),
             hashers: OnceLock::new(),
             encoders: FairSemaphore::new(cpu::cores()),
@@ -378,19 +384,19 @@ impl Store {
         timeout(MAP_PATIENCE, come).await.map_err(|_| StoreError::OldMap)
     }
 
-    /// Does what may be done twice; once more by the newer map, if nodes refuse the one that this proxy has.
+    /// Runs a step that can be repeated, and runs it again with each newer map if nodes refuse the one that it used.
     async fn by_newest_map<T, A>(&self, act: impl Fn() -> A) -> Result<T, StoreError>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        let map = self.map.load_full();
-        match act().await {
-            Err(StoreError::OldMap) => {
-                self.newer_map(&map).await?;
-                act().await
+        for _ in 0..MAP_ATTEMPTS {
+            let map = self.map.load_full();
+            match act().await {
+                Err(StoreError::OldMap) => self.newer_map(&map).await?,
+                done => return done,
             }
-            done => done,
         }
+        Err(StoreError::OldMap)
     }
 
     /// The map that is in force.

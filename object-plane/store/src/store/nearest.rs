@@ -16,7 +16,7 @@ impl Store {
         let map = self.map.load_full();
         let key = map.object(path, policy).ok()?;
         let replicas = map.object_replicas(policy, key.place()).ok()?;
-        let health: Vec<_> = replicas.iter().map(|replica| replica.node.health()).collect();
+        let health = hedge::health_of(&replicas);
         let read = |index: usize| replicas[index].node.read_object(replicas[index].device, key, true);
         let (_, stored) = hedge::ask(&health, 1, hedge::PIECE_SLACK, read).await.0.pop()?;
         let (record, inline) = self.visible(stored).ok()?;

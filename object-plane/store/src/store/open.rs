@@ -185,6 +185,11 @@ impl Store {
 }
 
 impl OpenObject {
+    /// The content as its record stores it, encrypted or not. Call it before [`OpenObject::unlock`].
+    pub(super) fn stored_inline(&self) -> Option<Bytes> {
+        self.inline.clone().filter(|_| self.record.layout == Layout::Inline)
+    }
+
     /// The object's name.
     pub fn path(&self) -> &ObjectPath {
         &self.path

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use kodiak_storage_api::{Health, NodeError, Share};
+use kodiak_storage_api::{NodeError, Share};
 
 use super::error::{proves_absence, unwritten, worst};
 use super::hedge;
@@ -153,7 +153,7 @@ where
     F: FnMut(usize, Replica) -> A,
     A: Future<Output = Result<T, NodeError>>,
 {
-    let health: Vec<Health> = replicas.iter().map(|replica| replica.node.health()).collect();
+    let health = hedge::health_of(replicas);
     let ask = |index: usize| Timer::read(&replicas[index]).time(ask(index, replicas[index].clone()));
     // One that is late is not waited for.
     hedge::ask(&health, majority(replicas.len()), Duration::ZERO, ask).await

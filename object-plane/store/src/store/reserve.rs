@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kodiak_storage_api::{ObjectPath, PolicyIndex};
+use kodiak_storage_api::{INLINE_MAX, ObjectPath, PolicyIndex};
 
 use super::{NewObject, Precondition, Store, StoreError};
 
@@ -17,6 +17,9 @@ impl Store {
     ) -> Result<(), StoreError> {
         let mut upload = self.upload(path, policy, false).prefer_inline();
         upload.allow_reserve();
+        if content.len() > INLINE_MAX {
+            return self.put_internal(upload, content, NewObject::reserved(), Precondition::None).await;
+        }
         upload.write(content).await?;
         self.commit(upload.finish().await?, NewObject::reserved(), Precondition::None).await.map(drop)
     }

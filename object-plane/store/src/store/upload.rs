@@ -21,6 +21,7 @@ use super::blocks::InFlight;
 use super::commit::new_record;
 use super::encryption::chunks;
 use super::md5::{self, Hashers, Md5Chain, Md5Stream};
+use super::moves::{Needs, Reservation};
 use super::partial::{Partial, Position};
 use super::{ByteStream, DataLocation, NewObject, SharedStore, Store, StoreError, UPLOADS, garbage};
 use crate::boxed;
@@ -30,7 +31,7 @@ use encrypt::Encrypting;
 /// How long an aborted upload waits for its writes. The garbage collector deletes any block that arrives later.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Largest body that is kept with its record under an erasure code: records have more copies there than fragments have room.
-const CUT_FROM: usize = 16 << 10;
+pub(super) const CUT_FROM: usize = 16 << 10;
 /// Pieces smaller than this are copied together: thousands of tiny ones would cost more than their bytes.
 const SMALL_PIECE: usize = 4096;
 /// Blocks of one upload that are hashed or written at once.
@@ -186,6 +187,21 @@ impl Upload {
             self.location = location;
         }
         self
+    }
+
+    /// The record's path and policy.
+    pub(super) fn destination(&self) -> (&ObjectPath, PolicyIndex) {
+        (&self.path, self.policy)
+    }
+
+    /// For a background job: fails unless content of this size leaves the clients their headroom.
+    pub(super) async fn admit_copy(&self, size: u64) -> Result<Reservation, StoreError> {
+        let Blocks { store, policy, data, .. } = &self.blocks;
+        if size <= self.inline_max as u64 {
+            return store.admit_inline(self.destination(), size).await;
+        }
+        let len = size.min(u64::from(BlockKey::MAX_BLOCKS) * BLOCK_SIZE as u64);
+        store.admit_blocks(*policy, &[Extent { data: *data, len }], Needs::Quorum).await
     }
 
     /// The owner that is stored with the blocks.

@@ -10,6 +10,7 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 mod transition;
+mod turns;
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};

@@ -5,6 +5,7 @@ use kodiak_storage_api::{Directory, Entry, ListQuery, VersionId};
 use serde::{Deserialize, Serialize};
 
 use super::rules::{Day, Lifecycle, Subject, is_due};
+use super::schedule::Task;
 use super::transition::{Age, Due};
 use crate::s3::object::metadata::row_modified;
 use crate::s3::storage_class::policy_of;
@@ -60,6 +61,7 @@ pub(super) struct Page {
 
 /// The rules of a bucket at one moment.
 pub(super) struct Scan<'a> {
+    pub(super) task: Task,
     pub(super) lifecycle: &'a Lifecycle,
     pub(super) day: Day,
     /// Seconds since 1970.
@@ -73,10 +75,11 @@ impl Scan<'_> {
         bucket: &Directory,
         at: &Position,
     ) -> Result<Page, StoreError> {
-        let objects = self.lifecycle.prefixes(|rule| {
-            rule.expiration.is_some() || rule.noncurrent.is_some() || rule.has_transitions()
+        let objects = self.lifecycle.prefixes(|rule| match self.task {
+            Task::Expiry => rule.expiration.is_some() || rule.noncurrent.is_some(),
+            Task::Transitions => rule.has_transitions(),
         });
-        let uploads = self.lifecycle.prefixes(|rule| rule.abort_days.is_some());
+        let uploads = self.lifecycle.prefixes(|rule| self.task == Task::Expiry && rule.abort_days.is_some());
         let mut page = match objects.iter().chain(&uploads).nth(at.listing) {
             Some(prefix) if at.listing < objects.len() => self.versions(store, bucket, prefix, at).await?,
             Some(prefix) => self.uploads(store, bucket, prefix, at).await?,
@@ -111,8 +114,13 @@ impl Scan<'_> {
         let mut bytes = 0;
         for of_key in versions.chunk_by(|a, b| a.row.name == b.row.name) {
             let continued = of_key.first().is_some_and(|first| Some(&first.row.name) == at.name.as_ref());
-            self.pick(of_key, continued, &mut found.candidates);
-            bytes += self.pick_transitions((store, bucket), of_key, continued, &mut found.transitions);
+            match self.task {
+                Task::Expiry => self.pick(of_key, continued, &mut found.candidates),
+                Task::Transitions => {
+                    bytes +=
+                        self.pick_transitions((store, bucket), of_key, continued, &mut found.transitions);
+                }
+            }
             found.listed += of_key.len();
             if bytes >= TRANSITION_BYTES {
                 break;
@@ -166,7 +174,7 @@ impl Scan<'_> {
     /// Picks among the versions of one key, newest first. If the key is `continued` from the previous page, its newer
     /// versions are unknown, and the choice errs towards expiry.
     fn pick(&self, versions: &[VersionRow], continued: bool, candidates: &mut Vec<Candidate>) {
-        let Scan { lifecycle, day, now } = *self;
+        let Scan { lifecycle, day, now, .. } = *self;
         let before = candidates.len();
         let mut successor = None;
         let mut newer = if continued { MAX_RETAINED } else { 0 };

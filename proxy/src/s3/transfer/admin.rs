@@ -87,7 +87,7 @@ pub(super) fn account<'a>(call: &'a Call, named: Option<&'a str>) -> Result<&'a 
 }
 
 /// Whether the name can be one segment of a path.
-pub(super) fn is_segment(name: &str) -> bool {
+pub(in crate::s3) fn is_segment(name: &str) -> bool {
     (1..=256).contains(&name.len()) && !name.contains(|c: char| c == '/' || c.is_control())
 }
 

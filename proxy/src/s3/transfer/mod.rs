@@ -15,7 +15,7 @@ mod translate;
 use http::Response;
 use serde::Serialize;
 
-pub(super) use admin::{audit_bucket, is_admin, parse};
+pub(super) use admin::{audit_bucket, is_admin, is_segment, parse};
 pub(super) use replication::guard_replica;
 
 use super::error::{Answer, S3Error};

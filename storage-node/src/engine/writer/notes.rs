@@ -17,6 +17,7 @@ impl Writer {
             Note::IsOpen(key, origin) => Ok(self.votes.is_open(&key, origin).into()),
             Note::Chosen(versions) => self.mark_chosen(&versions).map(|()| NoteReply::Yes),
             Note::WriteBack(..) => self.tail.has_space_for_write_back().map(NoteReply::from),
+            Note::HasSpaceForCopy(bytes) => self.tail.has_space_for_copy(bytes).map(NoteReply::from),
             _ => Ok(NoteReply::Unsupported),
         }
     }

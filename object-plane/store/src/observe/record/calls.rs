@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
-use kodiak_storage_api::{DeviceIndex, Map, NodeError, Replica, StorageNode};
+use kodiak_storage_api::{Access, DeviceIndex, Map, NodeError, Replica, Stopwatch, StorageNode};
 
 use super::{Draft, Handle};
 
@@ -78,7 +78,7 @@ pub enum Outcome {
 }
 
 /// Times one call, from its creation to its drop. It also works in a spawned task.
-pub(crate) struct Timer(Option<Running>);
+pub(crate) struct Timer(Option<Running>, Option<Stopwatch>);
 
 struct Running {
     handle: Handle,
@@ -92,22 +92,24 @@ struct Running {
 
 impl Timer {
     pub(crate) fn read(replica: &Replica) -> Timer {
-        Timer::start("read", replica)
+        Timer(Timer::start("read", replica), None)
     }
 
+    /// A write also counts towards the device's latency. A read does not, because a slow client delays it.
     pub(crate) fn write(replica: &Replica) -> Timer {
-        Timer::start("write", replica)
+        let stopwatch = replica.node.latency(replica.device).map(|latency| latency.begin(Access::Write));
+        Timer(Timer::start("write", replica), stopwatch)
     }
 
-    fn start(kind: &'static str, replica: &Replica) -> Timer {
+    fn start(kind: &'static str, replica: &Replica) -> Option<Running> {
         let handle = Handle::current();
-        let Some(slot) = &handle.slot else { return Timer(None) };
+        let slot = handle.slot.as_ref()?;
 
         let device = Device { node: Arc::downgrade(&replica.node), index: replica.device };
         let watched = slot.sink.tops.is_active().then(|| device.clone());
         let begun = Instant::now();
         let entry = handle.edit(|draft| draft.start_call(device, kind, begun)).flatten();
-        Timer(Some(Running { handle, entry, watched, begun, outcome: Outcome::Cancelled }))
+        Some(Running { handle, entry, watched, begun, outcome: Outcome::Cancelled })
     }
 
     pub(crate) fn time<T, F>(self, call: F) -> impl Future<Output = Result<T, NodeError>>
@@ -122,8 +124,11 @@ impl Timer {
 
     fn stop(mut self, error: Option<&NodeError>) {
         use NodeError::{Corrupt, Full, Overloaded, Unavailable};
+        let has_failed = matches!(error, Some(Corrupt(_) | Full | Overloaded | Unavailable(_)));
+        if let Some(stopwatch) = self.1.take().filter(|_| has_failed) {
+            stopwatch.fail();
+        }
         if let Some(running) = &mut self.0 {
-            let has_failed = matches!(error, Some(Corrupt(_) | Full | Overloaded | Unavailable(_)));
             running.outcome = if has_failed { Outcome::Failed } else { Outcome::Answered };
         }
     }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kodiak_storage_api::{BlockChecksums, Codec, FragmentRead, Health, NodeError};
+use kodiak_storage_api::{BlockChecksums, Codec, FragmentRead, NodeError};
 
 use super::Fragments;
 use crate::boxed;
@@ -91,7 +91,7 @@ impl Fragments {
         if self.has_checksums() {
             return;
         }
-        let health: Vec<Health> = self.replicas.iter().map(|replica| replica.node.health()).collect();
+        let health = hedge::health_of(&self.replicas);
         let ask = |fragment: usize| async move {
             let replica = &self.replicas[fragment];
             let keys = vec![self.key.of_fragment(fragment)];

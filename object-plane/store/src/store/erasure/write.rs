@@ -30,6 +30,15 @@ struct Slot {
     failure: Option<NodeError>,
     /// The error of a device that is full or busy. It is not down, so the write must not be less safe because of it.
     refusal: Option<NodeError>,
+    /// Its primary is slow, and the write does not wait for it.
+    is_bypassed: bool,
+}
+
+/// What a write does about primaries that are much slower than their peers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SlowDevices {
+    Bypass,
+    Await,
 }
 
 impl Slot {
@@ -66,7 +75,10 @@ impl Fragments {
     ) -> Result<(), StoreError> {
         self.require_devices()?;
         let writes = self.encode(self.owner.clone(), block, encoders).await?;
-        let slots = self.place(&writes).await?;
+        let mut slots = self.place(&writes, SlowDevices::Bypass).await?;
+        if !self.is_durable(&slots) && slots.iter().any(|slot| slot.is_bypassed) {
+            slots = self.place(&writes, SlowDevices::Await).await?;
+        }
         if !self.is_durable(&slots) {
             return Err(
                 worst(slots.into_iter().filter_map(|slot| slot.refusal.or(slot.failure)).collect()).into()
@@ -92,7 +104,7 @@ impl Fragments {
 
     /// Returns when no fragment is worth waiting for.
     #[boxed]
-    async fn place(&self, writes: &[BlockWrite]) -> Result<Vec<Slot>, StoreError> {
+    async fn place(&self, writes: &[BlockWrite], slow: SlowDevices) -> Result<Vec<Slot>, StoreError> {
         let slot = |primary: &Replica| Slot { attempts: vec![primary.clone()], ..Slot::default() };
         let (mut slots, mut spares): (Vec<Slot>, _) = (self.replicas.iter().map(slot).collect(), None);
         let checksums = self.checksums_of(writes);
@@ -111,7 +123,16 @@ impl Fragments {
                 )
             }
         };
-        let mut pending: FuturesUnordered<_> = self.replicas.iter().cloned().enumerate().map(send).collect();
+        if slow == SlowDevices::Bypass && self.replicas.iter().any(Replica::is_slow) {
+            self.bypass_slow(&mut slots, spares.insert(self.spares()));
+        }
+        let mut pending = FuturesUnordered::new();
+        for (fragment, (slot, primary)) in slots.iter().zip(&self.replicas).enumerate() {
+            pending.extend(slot.attempts.iter().map(|device| send((fragment, device.clone()))));
+            if slot.is_bypassed && !primary.is_backlogged() {
+                drop(send((fragment, primary.clone())));
+            }
+        }
         while slots.iter().any(Slot::is_waiting) {
             let is_readable = holders(&slots).count() >= self.codec.code().data();
             let next =
@@ -144,6 +165,27 @@ impl Fragments {
             }
         }
         Ok(slots)
+    }
+
+    /// Gives the fragments of slow primaries to handoffs, or leaves them to repair as far as the write quorum allows.
+    fn bypass_slow(&self, slots: &mut [Slot], spares: &mut Vec<Replica>) {
+        let code = self.codec.code();
+        let working = self.replicas.iter().filter(|primary| !is_down(primary)).count();
+        let mut omissions = working.saturating_sub(code.write_quorum());
+        let slow =
+            self.replicas.iter().enumerate().filter(|(_, primary)| primary.is_slow() && !is_down(primary));
+
+        for (fragment, _) in slow.take(working.saturating_sub(code.data())) {
+            slots[fragment].is_bypassed = true;
+            match self.take_spare(spares, slots, fragment) {
+                Some(spare) => slots[fragment].attempts = vec![spare],
+                None if omissions > 0 => {
+                    omissions -= 1;
+                    slots[fragment].attempts.clear();
+                }
+                None => slots[fragment].is_bypassed = false,
+            }
+        }
     }
 
     /// The fragments that are still being written. Gives up the attempts on nodes that have gone down meanwhile.
@@ -214,7 +256,7 @@ impl Fragments {
         seats.filter(|seat| !seat.primary).map(|seat| seat.replica).collect()
     }
 
-    /// Picks the handoff whose node has the fewest fragments. Only a primary that is down justifies a worse spread.
+    /// Picks the handoff whose node has the fewest fragments. Only a primary that is down or bypassed justifies a worse spread.
     fn take_spare(&self, spares: &mut Vec<Replica>, slots: &[Slot], fragment: usize) -> Option<Replica> {
         let load = |device: &Replica| {
             let others = slots[..fragment].iter().chain(&slots[fragment + 1..]);
@@ -222,11 +264,13 @@ impl Fragments {
         };
         let primary = &self.replicas[fragment];
         let is_up = matches!(slots[fragment].failure, None | Some(NodeError::Full | NodeError::Overloaded));
-        let limit = if is_up && !is_down(primary) { load(primary) } else { usize::MAX };
+        let is_bypassed = slots[fragment].is_bypassed;
+        let limit = if is_up && !is_down(primary) && !is_bypassed { load(primary) } else { usize::MAX };
         let can_succeed =
             slots.iter().filter(|slot| slot.failure.is_none()).count() >= self.codec.code().data();
         spares.retain(|spare| !is_down(spare));
-        let (fewest, position) = spares.iter().map(load).zip(0..).min()?;
+        let usable = spares.iter().zip(0..).filter(|(spare, _)| !is_bypassed || !spare.is_slow());
+        let (fewest, position) = usable.map(|(spare, position)| (load(spare), position)).min()?;
         (fewest <= limit && can_succeed).then(|| spares.remove(position))
     }
 
@@ -238,6 +282,7 @@ impl Fragments {
         let (code, placed) = (self.codec.code(), || slots.iter().zip(&self.replicas));
         let absent: Vec<_> = placed().filter(|(slot, _)| slot.holder.is_none()).collect();
         let is_one_failure = match absent[..] {
+            _ if absent.iter().any(|(slot, _)| slot.is_bypassed) => false,
             [] | [_] => true,
             [(_, first), ..] => {
                 placed().all(|(slot, primary)| slot.failure.is_some() == primary.shares_node(first))

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use super::Moves;
+use super::admission::{Failures, Needs};
 use super::location::IdMask;
 use crate::boxed;
 use crate::store::download::Piece;
@@ -34,15 +35,30 @@ const MAX_THROTTLED: Duration = Duration::from_secs(6 * 3600);
 
 /// Limits the rate and the concurrency of one job's copies.
 pub struct Throttle {
-    /// Bytes a second.
+    /// The bytes a second that this job can count on.
     rate: u64,
-    pace: Pace,
+    pace: Arc<Pace>,
     objects: Semaphore,
+    pub(super) failures: Arc<Failures>,
 }
 
 impl Throttle {
     pub fn new(rate: u64) -> Throttle {
-        Throttle { rate, pace: Pace::new(rate), objects: Semaphore::new(OBJECTS_AT_ONCE as usize) }
+        Throttle::sharing(Arc::new(Pace::new(rate)), rate)
+    }
+
+    /// For one of several jobs with a common rate limit, of which each gets at least `share` bytes a second.
+    pub fn sharing(pace: Arc<Pace>, share: u64) -> Throttle {
+        Throttle {
+            rate: share,
+            pace,
+            objects: Semaphore::new(OBJECTS_AT_ONCE as usize),
+            failures: Arc::default(),
+        }
+    }
+
+    pub(super) fn remembering(self, failures: Arc<Failures>) -> Throttle {
+        Throttle { failures, ..self }
     }
 
     pub(super) async fn admit(&self, size: u64) -> Result<SemaphorePermit<'_>, StoreError> {
@@ -65,6 +81,8 @@ pub(super) struct Source<'a> {
     pub(super) record_policy: PolicyIndex,
     pub(super) policy: PolicyIndex,
     pub(super) extents: &'a [Extent],
+    /// The only block, if the record has held the content so far.
+    pub(super) inline: Option<Bytes>,
 }
 
 /// The blocks are deleted when this is dropped, unless a record may have taken them over.
@@ -145,6 +163,9 @@ impl Moves {
             begun: Mutex::default(),
             needs_digest: false,
         };
+        let extents = copy.mask.extents(source.extents);
+        let _reservation =
+            self.store.by_newest_map(|| self.store.admit_blocks(to, &extents, Needs::EveryDevice)).await?;
         let owner = garbage::stored_owner(source.record, source.record_policy, to);
         let size = source.extents.iter().map(|extent| extent.len).sum();
 
@@ -172,6 +193,7 @@ impl Moves {
         };
         let needs_digest = copied.fold(Ok(false), add).await?;
         copy.needs_digest = needs_digest;
+        self.store.note_first_block(to).await?;
         Ok(copy)
     }
 
@@ -195,6 +217,19 @@ impl Moves {
             .by_newest_map(|| async {
                 let key = self.store.map().block(to, data, block)?;
                 let (writes, checksums) = self.writes_of(owner, key, content.clone()).await?;
+                // Clients may have taken the space since the admission.
+                let admit = |(replica, write): &(Replica, BlockWrite)| {
+                    let (replica, bytes) =
+                        (replica.clone(), write.data.iter().map(|it| it.len() as u64).sum());
+                    async move {
+                        self.store
+                            .require_headroom(Tree::Blocks(to), &replica, bytes, Needs::EveryDevice)
+                            .await
+                    }
+                };
+                let admissions: Vec<_> = writes.iter().map(admit).collect();
+                join_all(admissions).await.into_iter().collect::<Result<(), StoreError>>()?;
+
                 let stores: Vec<_> = writes
                     .iter()
                     .map(|(replica, write)| self.store_verified(replica, write, checksums.as_ref()))
@@ -207,6 +242,9 @@ impl Moves {
 
     /// Reads a whole block. Unlike a download, it hashes the fragments, because the copy outlives them.
     async fn read_source(&self, source: &Source<'_>, piece: Piece) -> Result<(Bytes, Content), StoreError> {
+        if let Some(content) = &source.inline {
+            return Ok((content.clone(), Content::Verified));
+        }
         let read = || async {
             let key = self.store.map().block(source.policy, piece.data, piece.block)?;
             let Some(fragments) = self.store.fragments(source.record, key, piece.block_len)? else {
@@ -261,17 +299,6 @@ impl Moves {
             if stored == sent { Ok(()) } else { Err(NodeError::Corrupt("it returned other bytes".into())) }
         };
 
-        verify.await.map_err(|error| match error {
-            NodeError::OldMap | NodeError::Full => error.into(),
-            // Not `Corrupt`, because the object is intact.
-            error => {
-                let map = self.store.map();
-                let device = map.device_name(Tree::Blocks(write.key.policy), replica).unwrap_or("?");
-                let node = map.node_name(replica).unwrap_or("?");
-                StoreError::Unavailable(format!(
-                    "device {device} of node {node} did not store a block ({error})"
-                ))
-            }
-        })
+        verify.await.map_err(|error| self.store.not_stored(Tree::Blocks(write.key.policy), replica, error))
     }
 }

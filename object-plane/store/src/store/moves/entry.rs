@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kodiak_storage_api::{ObjectPath, ObjectRecord, PolicyIndex, VersionId};
+use kodiak_storage_api::{Directory, ObjectPath, ObjectRecord, PolicyIndex, VersionId};
 use tokio::sync::watch;
 
 use super::{DataLocation, MoveReport, Moves};
@@ -12,6 +12,12 @@ impl Store {
     #[doc(hidden)]
     pub fn moves(self: &Arc<Self>) -> Moves {
         Moves { store: self.clone() }
+    }
+
+    /// The policy that gets a container's new blocks.
+    #[doc(hidden)]
+    pub fn block_policy_of(container: &Directory) -> PolicyIndex {
+        super::data_policy(container)
     }
 
     /// The bucket, as `ACCOUNT/BUCKET`, and the error of the last lifecycle transition that failed on this node.

@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 use super::Moves;
 use super::location::{DATA_POLICY, DataLocation, Stored, data_policy};
 use super::report::{Amount, MoveReport};
+use super::services;
 use crate::boxed;
 use crate::store::transfer::is_importing;
 use crate::store::{NewObject, Precondition, StoreError};
 
-const ACCOUNT: &str = "\0moves";
+pub(super) const ACCOUNT: &str = "\0moves";
 const CONTAINER: &str = "buckets";
-const POLICY: PolicyIndex = PolicyIndex(0);
+pub(super) const POLICY: PolicyIndex = PolicyIndex(0);
 /// The header with the [`State`], as JSON.
 const STATE: &str = "x-object-sysmeta-move";
 /// The listing field of a finished move.
@@ -71,6 +72,9 @@ pub(super) struct State {
     /// Whether a write has put blocks elsewhere since the pass began.
     pub(super) has_late_write: bool,
     pub(super) is_finished: bool,
+    /// Release 0.4.0 ignores it.
+    #[serde(default)]
+    pub(super) is_paused: bool,
     pub(super) progress: Progress,
 }
 
@@ -84,6 +88,7 @@ impl State {
             is_switched: false,
             has_late_write: false,
             is_finished: false,
+            is_paused: false,
             progress: Progress::default(),
         }
     }
@@ -139,7 +144,7 @@ impl Moves {
         let start = |old: Option<State>| {
             let running = old.filter(|old| old.is_of(&bucket) && !old.is_finished);
             if let Some(same) = running.clone().filter(|running| running.to == to) {
-                return Some(State { rate: rate.or(same.rate), ..same });
+                return Some(State { rate: rate.or(same.rate), is_paused: false, ..same });
             }
             let mut state = State { rate, ..State::new(&bucket, to, begun) };
             state.progress.from = running.map(|running| running.progress.from).unwrap_or_default();
@@ -152,6 +157,20 @@ impl Moves {
         self.switch_policy(&bucket.name, &state).await?;
         self.store.moves.started.notify_one();
         self.describe_move(&bucket, &state).await
+    }
+
+    /// Stops or continues the copying of a bucket's unfinished move. New objects keep going to the new policy.
+    pub async fn pause_move(&self, bucket: &Directory, is_paused: bool) -> Result<MoveReport, StoreError> {
+        let pause = |state: Option<State>| {
+            state
+                .filter(|state| state.is_of(bucket) && !state.is_finished)
+                .map(|state| State { is_paused, ..state })
+        };
+        let idle =
+            || StoreError::Refused("The bucket is not moving. `kodiak bucket move` lists the moves.".into());
+        let state = self.update_move(&bucket.name, pause).await?.ok_or_else(idle)?;
+        self.store.moves.started.notify_one();
+        self.describe_move(bucket, &state).await
     }
 
     /// The checks that a dry run shares with the start.
@@ -197,10 +216,9 @@ impl Moves {
         if let Some(class) = object.location.class {
             return self.is_weaker(class, to).then_some(class);
         }
-        let current = object
-            .location
-            .policy
-            .or_else(|| self.store.has_blocks(bucket, object).then_some(bucket.policy))?;
+        let gets_blocks =
+            self.store.has_blocks(bucket, object) || object.size > self.store.inline_max(to) as u64;
+        let current = object.location.policy.or(gets_blocks.then_some(bucket.policy))?;
         (current != to).then_some(current)
     }
 
@@ -214,6 +232,9 @@ impl Moves {
             .update_container(account, name, vec![(DATA_POLICY.into(), state.to.0.to_string())])
             .await?;
         self.store.show_container(account, name).await?;
+        if services::is_movable_service_container(account, name) {
+            tokio::time::sleep(services::LEASE).await;
+        }
 
         let note = |current: Option<State>| {
             let mut current = current?;

@@ -1,15 +1,20 @@
 //! Moves the blocks of objects between storage policies. Records stay in their bucket's policy.
 //!
 //! `location` says where a record's blocks are. `object` moves one version, with the blocks that `copy` has written and
-//! verified, and that `digest` checks if the source has no checksums. `job` and `worker` move a whole bucket, and `report` describes that. `docs/design/moves.md` has the argument.
+//! verified, and that `digest` checks if the source has no checksums. `admission` decides whether a copy may begin. `job`
+//! and `worker` move a whole bucket, and `report` describes that. `docs/design/moves.md` has the argument.
 
+mod admission;
 mod copy;
 mod digest;
+mod emptied;
 mod entry;
 mod job;
 mod location;
 mod object;
 mod report;
+mod segments;
+mod services;
 #[cfg(test)]
 mod tests;
 mod worker;
@@ -23,12 +28,14 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+pub(super) use admission::{Needs, Reservation};
 pub use copy::Throttle;
 pub use location::{DataLocation, Stored, data_policy};
 pub(super) use location::{IdMask, restore_listed_time};
 pub(super) use object::Relocation;
 pub use object::{Outcome, Target};
 pub use report::{Amount, MovePlan, MoveReport};
+pub use services::{SERVICES_ACCOUNT, is_movable_service_container};
 
 use super::Store;
 
@@ -53,6 +60,8 @@ pub(super) struct Shared {
     /// Wakes the search for jobs.
     started: Notify,
     failed_transition: Mutex<Option<FailedTransition>>,
+    reserved: Arc<admission::Reserved>,
+    locations: services::Locations,
 }
 
 struct FailedTransition {
@@ -69,6 +78,8 @@ impl Default for Shared {
             rate: AtomicU64::new(DEFAULT_RATE),
             started: Notify::new(),
             failed_transition: Mutex::new(None),
+            reserved: Arc::default(),
+            locations: services::Locations::default(),
         }
     }
 }

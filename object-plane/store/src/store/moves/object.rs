@@ -2,16 +2,19 @@
 //!
 //! The replicas that replace the record queue the old blocks for deletion, as after an overwrite.
 
+use bytes::{Buf, Bytes};
 use kodiak_storage_api::{
-    Layout, Mode, ObjectPath, ObjectRecord, Pending, PolicyIndex, StoredVersion, Timestamp, Version,
-    VersionId,
+    DataId, Extent, Layout, Mode, ObjectPath, ObjectRecord, Pending, PolicyIndex, StoredVersion, Timestamp,
+    Version, VersionId,
 };
+use tokio::time::Instant;
 
 use super::Moves;
 use super::copy::{CopiedBlocks, Source, Throttle};
 use super::location::{DataLocation, restore_listed_time};
 use crate::boxed;
 use crate::store::commit::written_at;
+use crate::store::encryption::chunks::content_len;
 use crate::store::encryption::is_encrypted;
 use crate::store::register::{Draft, Register};
 use crate::store::transfer::is_stub;
@@ -57,8 +60,23 @@ pub(in crate::store) struct Relocation {
     /// The record from which the blocks were copied.
     source: ObjectRecord,
     pub(in crate::store) location: DataLocation,
-    /// `None` if only the reported class changes.
-    copy: Option<CopiedBlocks>,
+    /// The new blocks and their extents. `None` if only the reported class changes.
+    copy: Option<(CopiedBlocks, Vec<Extent>)>,
+}
+
+/// A record's own content as the extent and the block that it becomes. Encrypted content begins with its extent's ID.
+fn as_block(record: &ObjectRecord, mut stored: Bytes) -> Result<(Extent, Bytes), StoreError> {
+    let mut data = DataId([0; 16]);
+    let is_whole = match is_encrypted(record) {
+        true => {
+            stored.try_copy_to_slice(&mut data.0).is_ok() && content_len(stored.len() as u64) == record.size
+        }
+        false => stored.len() as u64 == record.size,
+    };
+    if !is_whole {
+        return Err(StoreError::Corrupt("inline object data is missing".into()));
+    }
+    Ok((Extent { data, len: stored.len() as u64 }, stored))
 }
 
 impl Relocation {
@@ -89,13 +107,13 @@ impl Relocation {
         let mut record =
             stored.version.live().filter(is_source).ok_or(StoreError::PreconditionFailed)?.clone();
 
-        if let (Some(copy), Layout::Extents(extents)) = (&self.copy, &mut record.layout) {
+        if let Some((copy, extents)) = &self.copy {
             copy.hand_over()?;
-            *extents = copy.mask.extents(extents);
+            record.layout = Layout::Extents(extents.clone());
         }
         let listed = self.listed_time(stored);
         self.location.write_moved(&mut record.listing, listed);
-        let inline = stored.inline.clone().filter(|_| stored.version.is_inline()).into_iter().collect();
+        let inline = stored.inline.clone().filter(|_| record.layout == Layout::Inline).into_iter().collect();
         Ok(Draft { at: Some(record.timestamp), version: Version::Live(record), inline })
     }
 
@@ -162,7 +180,15 @@ impl Moves {
         let _turn = throttle.admit(source.size).await?;
         let id = object.version();
         let record_path = id.map_or_else(|| path.clone(), |id| version_path(path, id));
-        let relocation = self.copy_version((record_path, policy), source, target, throttle).await?;
+        let first = source.owned_extents().first().map(|extent| extent.data);
+        first.map_or(Ok(()), |first| throttle.failures.check(first))?;
+        let inline =
+            object.stored_inline().filter(|_| source.size > self.store.inline_max(target.policy()) as u64);
+        let begun = Instant::now();
+        let copied = self.copy_version((record_path, policy), (source, inline), target, throttle).await;
+        let note =
+            |error: &StoreError| first.into_iter().for_each(|it| throttle.failures.note(it, begun, error));
+        let relocation = copied.inspect_err(note)?;
         drop(object);
 
         let store = self.store.clone();
@@ -182,32 +208,44 @@ impl Moves {
         }
     }
 
+    /// `inline` is the record's own content, if the new policy keeps so much in a block.
     #[boxed]
     async fn copy_version(
         &self,
         (path, policy): (ObjectPath, PolicyIndex),
-        source: ObjectRecord,
+        (source, inline): (ObjectRecord, Option<Bytes>),
         target: Target,
         throttle: &Throttle,
     ) -> Result<Relocation, StoreError> {
         let old = DataLocation::of(&source.listing);
         let mut location = DataLocation { policy: Some(target.policy()), class: target.class(), ..old };
 
-        let extents = source.owned_extents();
-        let mut copy = None;
-        if !extents.is_empty() && old.blocks(policy) != target.policy() {
-            let blocks = Source { record: &path, record_policy: policy, policy: old.blocks(policy), extents };
-            let copied = copy.insert(self.copy_blocks(blocks, target.policy(), throttle).await?);
-            if is_encrypted(&source) {
-                location.mask = old.mask.then(copied.mask);
-            }
-            if copied.needs_digest {
-                let layout = Layout::Extents(copied.mask.extents(extents));
-                let mut record = ObjectRecord { layout, ..source.clone() };
-                location.write(&mut record.listing);
-                self.check_digest((&path, policy), record).await?;
-            }
+        let (extents, inline) = match inline.map(|stored| as_block(&source, stored)).transpose()? {
+            Some((extent, block)) => (vec![extent], Some(block)),
+            None if old.blocks(policy) == target.policy() => (Vec::new(), None),
+            None => (source.owned_extents().to_vec(), None),
+        };
+        if extents.is_empty() {
+            return Ok(Relocation { path, policy, source, location, copy: None });
         }
-        Ok(Relocation { path, policy, source, location, copy })
+
+        let blocks = Source {
+            record: &path,
+            record_policy: policy,
+            policy: old.blocks(policy),
+            extents: &extents,
+            inline,
+        };
+        let copied = self.copy_blocks(blocks, target.policy(), throttle).await?;
+        let extents = copied.mask.extents(&extents);
+        if is_encrypted(&source) {
+            location.mask = old.mask.then(copied.mask);
+        }
+        if copied.needs_digest {
+            let mut record = ObjectRecord { layout: Layout::Extents(extents.clone()), ..source.clone() };
+            location.write(&mut record.listing);
+            self.check_digest((&path, policy), record).await?;
+        }
+        Ok(Relocation { path, policy, source, location, copy: Some((copied, extents)) })
     }
 }

@@ -8,11 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::Moves;
 use super::job::{Position, State, names};
 use super::location::{Stored, data_policy};
+use super::segments::may_be_manifest;
 use crate::store::{StoreError, VersionEntry, VersionMarker, VersionQuery, VersionRow, Versioning};
 
 const PAGE: usize = 1000;
 /// The pages that one request for a plan lists.
 const PLAN_PAGES: usize = 50;
+/// A request ends with the page that reaches so many possible manifests, because each is read.
+const PLAN_MANIFESTS: usize = 1000;
 
 /// Some objects or versions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -47,6 +50,12 @@ pub struct MovePlan {
     pub to: String,
     /// What would move, by the policy that it would leave.
     pub moves: BTreeMap<String, Amount>,
+    /// The part of `moves` that is stored in its records so far.
+    #[serde(default)]
+    pub leaves_records: Amount,
+    /// The other containers with segments of its Swift large objects, if they survive less than `to`, and their policies.
+    #[serde(default)]
+    pub weaker_segments: BTreeMap<String, String>,
     /// Small objects that are stored in their records, and objects that are in `to` already.
     pub stays: Amount,
     /// Objects that keep a storage class of their own, because it is as safe as `to`.
@@ -62,6 +71,8 @@ impl MovePlan {
         for (policy, amount) in part.moves {
             self.moves.entry(policy).or_default().add(amount);
         }
+        self.leaves_records.add(part.leaves_records);
+        self.weaker_segments.extend(part.weaker_segments);
         self.stays.add(part.stays);
         self.keeps_class.add(part.keeps_class);
         self.next = part.next;
@@ -84,6 +95,9 @@ pub struct MoveReport {
     pub rate: u64,
     /// Whether a whole listing of the bucket has found nothing left to move.
     pub finished: bool,
+    /// Whether an operator has stopped the copying.
+    #[serde(default)]
+    pub paused: bool,
     /// The number of the current listing of the bucket, from 1. The first one moves nearly everything.
     pub pass: u64,
     /// The size of the bucket with its old versions.
@@ -151,24 +165,35 @@ impl Moves {
             ..MovePlan::default()
         };
 
+        let mut manifests = Vec::new();
         for _ in 0..PLAN_PAGES {
             let (versions, has_more) = self.versions_to_move(bucket, position.as_ref()).await?;
             for version in versions.iter().filter(|version| !version.marker) {
-                let stored = Stored::of_row(&version.row);
-                let amount = match self.policy_to_leave(bucket, stored, to) {
-                    Some(from) => plan.moves.entry(policies.name(from).to_owned()).or_default(),
-                    None if stored.location.class.is_some_and(|class| class != to) => &mut plan.keeps_class,
-                    None => &mut plan.stays,
-                };
-                amount.add(Amount { objects: 1, bytes: stored.size });
-            }
-            if !has_more {
-                return Ok(plan);
+                self.count_planned(&mut plan, bucket, Stored::of_row(&version.row), to);
             }
             position = versions.last().map(Position::of).or(position);
+            plan.next = serde_json::to_string(&position).ok().filter(|_| has_more);
+            manifests.extend(versions.into_iter().filter(may_be_manifest));
+            if !has_more || manifests.len() >= PLAN_MANIFESTS {
+                break;
+            }
         }
-        plan.next = serde_json::to_string(&position).ok();
+        plan.weaker_segments = Box::pin(self.weaker_segments(bucket, &manifests, to)).await?;
         Ok(plan)
+    }
+
+    fn count_planned(&self, plan: &mut MovePlan, bucket: &Directory, stored: Stored, to: PolicyIndex) {
+        let amount = Amount { objects: 1, bytes: stored.size };
+        match self.policy_to_leave(bucket, stored, to) {
+            Some(from) => {
+                plan.moves.entry(self.store.policies().name(from).to_owned()).or_default().add(amount);
+                if stored.location.named().is_none() && !self.store.has_blocks(bucket, stored) {
+                    plan.leaves_records.add(amount);
+                }
+            }
+            None if stored.location.class.is_some_and(|class| class != to) => plan.keeps_class.add(amount),
+            None => plan.stays.add(amount),
+        }
     }
 
     /// See [`Store::move_report`].
@@ -212,6 +237,7 @@ impl Moves {
             to: policies.name(state.to).to_owned(),
             rate: state.rate.unwrap_or_else(|| self.default_move_rate()),
             finished: state.is_finished,
+            paused: state.is_paused && !state.is_finished,
             pass: progress.pass.number + u64::from(!state.is_finished),
             total_bytes,
             checked_bytes: if state.is_finished {
@@ -221,7 +247,7 @@ impl Moves {
             },
             moved_objects: progress.moved.objects,
             moved_bytes: progress.moved.bytes,
-            error: progress.error.clone(),
+            error: progress.error.clone().filter(|_| !state.is_paused),
         })
     }
 }

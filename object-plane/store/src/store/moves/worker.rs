@@ -16,8 +16,9 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Moves;
+use super::admission::Failures;
 use super::copy::Throttle;
-use super::job::{Listed, Pass, Position, Progress, State, names};
+use super::job::{ACCOUNT, Listed, Pass, Position, Progress, State, names};
 use super::location::Stored;
 use super::object::{Outcome, Target};
 use super::report::Amount;
@@ -25,6 +26,8 @@ use crate::store::{Store, StoreError, VersionRow, WhichVersion, written_at};
 
 /// How soon a node notices a move that another one has started.
 const DISCOVER: Duration = Duration::from_secs(3);
+/// How often a policy that a move has emptied is looked for.
+const EMPTIED_EVERY: Duration = Duration::from_secs(30);
 /// How often the position is saved, and how soon a worker notices a command.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 /// Seconds for which a finished move is still reported.
@@ -51,6 +54,7 @@ impl Moves {
                 biased;
                 _ = stop.changed() => {}
                 () = discover(&store) => {}
+                () = note_emptied_policies(&store) => {}
             }
         });
     }
@@ -78,6 +82,16 @@ async fn discover(store: &Arc<Store>) {
     }
 }
 
+/// The markers must exist before a disk fails, even if nobody has asked for the status.
+async fn note_emptied_policies(store: &Arc<Store>) {
+    loop {
+        sleep(EMPTIED_EVERY).await;
+        if store.scans(ACCOUNT) {
+            store.emptied_policies().await;
+        }
+    }
+}
+
 async fn retire(store: &Arc<Store>, listed: &Listed) {
     if listed.written.seconds() + REPORTED > store.confirmed_now() {
         return;
@@ -98,9 +112,9 @@ enum Next {
 }
 
 async fn run(store: Arc<Store>, bucket: String) {
-    let mut pause = RETRY[0];
+    let (mut pause, failures) = (RETRY[0], Arc::default());
     loop {
-        let next = Box::pin(step(&store, &bucket)).await;
+        let next = Box::pin(step(&store, &bucket, &failures)).await;
         if let Err(error) = &next {
             tracing::warn!(bucket, %error, "failed to continue a bucket's move; will retry");
             let note = |state: Option<State>| {
@@ -123,7 +137,7 @@ async fn run(store: Arc<Store>, bucket: String) {
 }
 
 /// Works until the end of a pass, or until a command changes the move.
-async fn step(store: &Arc<Store>, name: &str) -> Result<Next, StoreError> {
+async fn step(store: &Arc<Store>, name: &str, failures: &Arc<Failures>) -> Result<Next, StoreError> {
     let Some((state, written)) = store.moves().read_move(name).await?.filter(|(state, _)| !state.is_finished)
     else {
         return Ok(Next::End);
@@ -136,18 +150,25 @@ async fn step(store: &Arc<Store>, name: &str) -> Result<Next, StoreError> {
     if !state.is_switched {
         return store.moves().switch_policy(name, &state).await.map(|()| Next::Continue);
     }
+    if state.is_paused {
+        return Ok(Next::End);
+    }
 
+    let rate = state.rate.unwrap_or_else(|| store.moves().default_move_rate());
     let worker = Worker {
         store,
         bucket: &bucket,
-        throttle: Throttle::new(state.rate.unwrap_or_else(|| store.moves().default_move_rate())),
+        throttle: Throttle::new(rate).remembering(failures.clone()),
         progress: Mutex::new(state.progress.clone()),
         state,
     };
     tokio::select! {
         biased;
         ended = worker.finish_pass() => ended?,
-        () = worker.save_until_changed() => return Ok(Next::Continue),
+        () = worker.save_until_changed() => {
+            failures.clear();
+            return Ok(Next::Continue);
+        }
     }
     worker.end_pass().await
 }
@@ -262,7 +283,7 @@ impl Worker<'_> {
             sleep(SAVE_EVERY).await;
             match self.store.moves().update_move(&self.bucket.name, |stored| self.with_progress(stored)).await
             {
-                Ok(Some(state)) if state.rate == self.state.rate => {}
+                Ok(Some(state)) if state.rate == self.state.rate && !state.is_paused => {}
                 Ok(_) => return,
                 Err(error) => {
                     tracing::debug!(bucket = self.bucket.name, %error, "failed to save a move's position")

@@ -36,9 +36,16 @@ impl Register<'_> {
     /// has it on stable storage, and a majority of the container's its row: no later read sees less.
     pub(in crate::store) async fn read(&self, data: bool) -> Result<Option<StoredVersion>, StoreError> {
         match self.read_by_map(data).await {
-            Err(StoreError::OldMap) => Box::pin(self.renewed().await?.read_by_map(data)).await,
+            Err(StoreError::OldMap) => Box::pin(self.read_by_newer_map(data)).await,
             read => read,
         }
+    }
+
+    async fn read_by_newer_map(&self, data: bool) -> Result<Option<StoredVersion>, StoreError> {
+        self.store.newer_map(&self.map).await?;
+        let read =
+            || async { Register::of(self.store, &self.path, self.key.policy)?.read_by_map(data).await };
+        self.store.by_newest_map(read).await
     }
 
     /// As [`Register::read`]. [`StoreError::OldMap`]: there is a newer map than that of this register.

@@ -190,8 +190,9 @@ impl Register<'_> {
         let first =
             (0..self.replicas.len()).filter(|index| !have.contains(index) && !deferred.contains(index));
         let mut asked: FuturesUnordered<_> = first.map(offer).collect();
+        let is_awaited = |it: &usize| self.paired[*it].is_some() && !self.replicas[*it].is_slow();
         let mut paired_pending =
-            (0..self.paired.len()).filter(|it| self.paired[*it].is_some() && !have.contains(it)).count();
+            (0..self.paired.len()).filter(|it| is_awaited(it) && !have.contains(it)).count();
         while !round.chosen() || round.rows_would_suffice_with(paired_pending) {
             let next = if round.chosen() {
                 timeout(PAIRED_WAIT, asked.next()).await
@@ -201,7 +202,7 @@ impl Register<'_> {
                 Ok(asked.next().await)
             };
             let Ok(Some((index, answer))) = next else { break };
-            paired_pending -= usize::from(self.paired[index].is_some());
+            paired_pending = paired_pending.saturating_sub(is_awaited(&index).into());
             let broken = |error: tokio::task::JoinError| Err(NodeError::Unavailable(error.to_string()));
             self.count(&mut round, proposal, index, answer.unwrap_or_else(broken));
             if round.failures() + asked.len() + round.needed <= round.replicas {

@@ -33,9 +33,12 @@ impl Register<'_> {
             return Ok(false);
         }
         match self.supersede_by_map().await {
-            Err(StoreError::OldMap) => self.renewed().await?.supersede_by_map().await,
-            done => done,
+            Err(StoreError::OldMap) => self.store.newer_map(&self.map).await?,
+            done => return done,
         }
+        let supersede =
+            || async { Register::of(self.store, &self.path, self.key.policy)?.supersede_by_map().await };
+        self.store.by_newest_map(supersede).await
     }
 
     async fn supersede_by_map(&self) -> Result<bool, StoreError> {

@@ -141,6 +141,7 @@ impl Store {
         let upload = self.upload(path.clone(), bucket.policy, false).with_scheme(scheme);
         let upload = upload.at(DataLocation::for_write(bucket, None));
         let mut upload = if needs_md5 { upload } else { upload.with_own_etag() };
+        let _reservation = Box::pin(upload.admit_copy(description.size)).await?;
         upload.write_all(content).await?;
         if upload.written() != description.size {
             let (received, size) = (upload.written(), description.size);

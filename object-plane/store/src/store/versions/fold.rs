@@ -58,7 +58,7 @@ impl Store {
     }
 
     /// As [`Store::read_key`], for a reader that also cleans up after a crashed coordinator.
-    pub(super) async fn key_state(
+    pub(in crate::store) async fn key_state(
         &self,
         path: &ObjectPath,
         policy: PolicyIndex,
