@@ -66,7 +66,10 @@ impl Protection {
     ///
     /// A read needs only one replica of a block, so three match a code with two parity fragments. Their records do not.
     pub fn outlasts_blocks(self, own: usize, replicas: usize) -> bool {
-        let is_matched = matches!(self, Protection::Erasure(code) if replicas >= 3 && replicas > code.fragments() - code.data());
+        // A raise doubles the count in steps, and must not end halfway.
+        let is_settled = replicas >= 3 && !replicas.is_multiple_of(2);
+        let is_matched = is_settled
+            && matches!(self, Protection::Erasure(code) if replicas > code.fragments() - code.data());
         !is_matched && self.equivalent_replicas(own) > replicas
     }
 }

@@ -18,6 +18,7 @@ from framework.node import Node
 from stores import assert_stored, fill, findings, refusal, summary
 
 STORE_ONLY = ("--services", "none")
+RAISED = ", records in 5 replicas"
 ADD_COLD = ("cluster", "policy", "add", "cold", "--erasure", "4+2", "--default")
 PASSPHRASE = {"KODIAK_PASSPHRASE": "a long passphrase"}
 
@@ -193,7 +194,8 @@ def test_may_fail_leaves_out_an_old_policy_only_while_it_is_known_to_have_no_blo
     node.kill()
     paths[0].rename(paths[0].with_name("away"))
     node.up()
-    assert may_fail() == 0
+    # The store remembers that the old policy was empty, so only the missing disk counts.
+    assert may_fail() == 1
 
     node.kill()
     paths[0].with_name("away").rename(paths[0])
@@ -232,7 +234,7 @@ def test_a_move_raises_only_the_records_of_its_bucket_first(
 
     move()
     after = node.cli("cluster", "policy", "list").stdout
-    assert after != before and after.replace(", records in 5 replicas", "") == before
+    assert after != before and after.replace(RAISED, "") == before.replace(RAISED, "")
     assert "go from" not in move()
     assert node.cli("cluster", "policy", "list").stdout == after
 
