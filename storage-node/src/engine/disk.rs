@@ -211,7 +211,8 @@ impl DiskFile for SystemFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        Ok(rustix::fs::fdatasync(self.file.as_fd())?)
+        // Through libc, where the tests of slow and hung disks intercept it.
+        self.file.sync_data()
     }
 
     fn allocate(&self, offset: u64, len: u64) -> io::Result<()> {
