@@ -72,9 +72,10 @@ def start_standalone(sandbox: Sandbox) -> list[Node]:
 
 
 def start_cluster(sandbox: Sandbox, protection: str) -> list[Node]:
-    server, name = os.environ["KODIAK_TEST_POSTGRES"], f"kodiak_bench_{uuid.uuid4().hex}"
-    psql(server, f"CREATE DATABASE {name}")
-    database = urlsplit(server)._replace(path=f"/{name}").geturl()
+    server = urlsplit(os.environ["KODIAK_TEST_POSTGRES"])
+    name = f"kodiak_bench_{uuid.uuid4().hex}"
+    psql(server._replace(path="/postgres").geturl(), f"CREATE DATABASE {name}")
+    database = server._replace(path=f"/{name}").geturl()
 
     first = sandbox.new_node("n1").init("--devices", 2, "--part-power", 6, protection, KODIAK_DATABASE=database)
     nodes = [first.up(**faulty(first))]
