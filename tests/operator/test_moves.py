@@ -279,7 +279,7 @@ def test_blocks_really_change_disks_and_a_failed_disk_is_reported(new_node, disk
     node.swift()("PUT", "/ledger", headers={"X-Storage-Policy": "fast"})
     ledger = Ledger(node, seed=1)
     ledger.write(node)
-    large = {key for key, body in ledger.objects.items() if len(body) > 256 << 10}
+    large = {key for key, body in ledger.objects.items() if len(body) > 16 << 10}
     samples = [ledger.objects[key][:32] for key in large]
     assert not any(holders(machine.hdds, it) for it in samples)
 
