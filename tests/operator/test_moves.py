@@ -145,6 +145,29 @@ def test_a_move_changes_only_the_class(site, kind):
     assert site.node.cli("check", "--deep").returncode == 0
 
 
+@long
+@pytest.mark.parametrize("kind", ["plain", "versioned", "locked"])
+def test_content_that_leaves_its_record_looks_the_same(site, kind):
+    """These objects are stored in their records with replicas, and as blocks under an erasure code."""
+    body = random.Random(4).randbytes(100_000)
+    site.create(versioned=kind == "versioned", locked=kind == "locked")
+    site.put("plain", body, Tagging="a=b", Metadata={"colour": "red"})
+    site.put("history", body[::-1], **(LOCKED if kind == "locked" else {}))
+    site.put("history", body)
+    site.put("managed", body, ServerSideEncryption="AES256")
+    site.put("customer", body, **CUSTOMER_KEY)
+    before = appearance(site)
+
+    for policy in "cold", "Policy-0":
+        assert f"Moved {4 if kind == 'plain' else 5} objects" in site.run(f"bucket move data --to {policy}")
+        site.kill()
+        site.node.up()
+        assert appearance(site) == before
+        assert site.get("managed", Range="bytes=70000-70009") == body[70_000:70_010]
+        assert site.node.swift()("GET", "/data/managed").content == body
+        site.node.cli("check", "--deep")
+
+
 def test_a_write_chooses_its_class(site):
     site.create(versioned=True)
     site.put("large", LARGE, StorageClass="COLD", ServerSideEncryption="AES256")
