@@ -131,6 +131,7 @@ impl Host {
             has_lease: self.holds_ovn_lease(),
             is_in_contact: is_recent(self.failover_state(|state| state.last_contact).flatten()),
             expects_address: is_recent(self.failover_state(|state| state.arrival).flatten()),
+            is_muted: false,
         }
     }
 

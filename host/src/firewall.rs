@@ -205,7 +205,7 @@ fn ruleset(denied: &Denied, links: &Links) -> String {
     let routed = format!(r#"{{ "lo", "br-ex", "{UPLINK_DEVICE}", "outside" }}"#);
     format!(
         r#"table inet kodiak; delete table inet kodiak
-        table arp kodiak; delete table arp kodiak
+        table arp kodiak; flush table arp kodiak
         table arp kodiak {{
             chain input {{
                 type filter hook input priority 0; policy drop
@@ -274,7 +274,7 @@ fn kernel_tunnel_rules() -> String {
 /// For nodes that share the LAN's range. They route to each other's floating IPs over the LAN.
 ///
 /// The namespace sends no ARP for an address that another node uses. The kernel does this, because a node that was
-/// replaced may have lost its database or its Kodiak process.
+/// replaced may have lost its database or its Kodiak process. New rules keep the sets, because they only flush this table.
 fn shared_rules(lan: &Lan) -> String {
     let (range, floating) =
         (format!("{}-{}", lan.first, lan.last), format!("{}-{}", lan.first_floating(), lan.last));

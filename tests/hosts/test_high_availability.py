@@ -132,6 +132,9 @@ def test_a_guest_that_was_cut_off_writes_nothing_when_it_returns(cloud, guest):
     [new_host] = responders(guest.floating_ip)
     machine.set_link("up")
     assert responders(guest.floating_ip, count=8) == {new_host}
+    # A new address makes the machine replace its firewall's rules.
+    subprocess.run([*machine.enter, "ip", "address", "replace", "192.0.2.77/32", "dev", "lo"], check=True)
+    assert responders(guest.floating_ip, count=12) == {new_host}
     assert_rejoins(cloud, machine, guest)
     assert not machine.database_is("primary")
     assert seconds < 120

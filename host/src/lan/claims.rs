@@ -38,6 +38,8 @@ const FLOATING_PAUSE: u64 = 20 * SECOND;
 const FAST_BATCH: usize = 128;
 /// A switch that has just restarted may lack its flows for this long, and announces nothing when they are back.
 const WARM_UP: u64 = 60 * SECOND;
+/// A new process that has not reached the database after this long may have started during a partition.
+const FIRST_CONTACT: u64 = 12 * SECOND;
 /// The first tick. An adopted address dates from tick 0, so it is not new.
 const START: u64 = NEW_CLAIM;
 
@@ -50,6 +52,8 @@ pub(crate) struct Standing {
     pub is_in_contact: bool,
     /// A guest has just arrived.
     pub expects_address: bool,
+    /// It is cut off from the LAN, or has just returned and does not know yet which addresses have moved.
+    pub is_muted: bool,
 }
 
 /// The work of one tick.
@@ -128,14 +132,20 @@ impl Claims {
     /// Notes that the local OVN handles an address.
     pub fn confirm(&mut self, address: Ipv4Addr) {
         if (self.first..=self.last).contains(&address) {
-            let since = self.now;
+            let since = if self.lapsed_in_outage(address) { 0 } else { self.now };
             if !self.served.contains_key(&address) {
-                self.gained = since;
+                self.gained = self.now;
             }
             let claim = self.served.entry(address).or_insert_with(|| Claim { since, ..Claim::default() });
             (claim.checked, claim.misses) = (self.now, 0);
             self.former.remove(&address);
         }
+    }
+
+    /// Whether OVN stopped responding for a floating IP during an outage. If it resumes, its server may still have moved.
+    fn lapsed_in_outage(&self, address: Ipv4Addr) -> bool {
+        let (Some(lost), Some(outage)) = (self.former.get(&address), self.outage) else { return false };
+        address != self.first && (!self.had_contact || (outage.began..=outage.ended).contains(lost))
     }
 
     /// Notes that another node has used an address on the LAN.
@@ -169,7 +179,8 @@ impl Claims {
             let has_caught_up = standing.has_lease || outage.is_none_or(|it| self.now - it.ended > CATCH_UP);
             // The routers' address fails over when the database's machine dies, which is before the outage is noticed.
             let is_new = self.now - claim.since < NEW_CLAIM && (is_router || outage.is_none());
-            if claim.misses == 0 && (standing.is_in_contact && has_caught_up || is_new) {
+            let is_current = standing.is_in_contact && has_caught_up || is_new;
+            if claim.misses == 0 && is_current && !standing.is_muted {
                 let pause = if is_router { ROUTER_PAUSE } else { FLOATING_PAUSE };
                 claim.announce_if_due(address, self.now, (delay, pause), &mut actions);
             }
@@ -190,7 +201,7 @@ impl Claims {
         if is_in_contact {
             return;
         }
-        if had_contact {
+        if had_contact || self.outage.is_none() && self.now - START > FIRST_CONTACT {
             self.outage = Some(Outage { began: self.now, ended: self.now });
         }
         if let Some(outage) = &mut self.outage {
@@ -264,7 +275,8 @@ mod tests {
     const FLOATING: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 200);
     const LAST: Ipv4Addr = Ipv4Addr::new(10, 1, 0, 250);
     const STANDBY: Standing = Standing { is_in_contact: true, ..CUT_OFF };
-    const CUT_OFF: Standing = Standing { has_lease: false, is_in_contact: false, expects_address: false };
+    const CUT_OFF: Standing =
+        Standing { has_lease: false, is_in_contact: false, expects_address: false, is_muted: false };
 
     /// Runs beside an OVN that handles `local`. Returns the addresses that were taken, and those that were announced.
     fn run(claims: &mut Claims, ticks: u64, standing: Standing, local: &[Ipv4Addr]) -> [Vec<Ipv4Addr>; 2] {
@@ -351,6 +363,33 @@ mod tests {
         assert_eq!(run(&mut claims, 5 * SECOND, expecting, &[FLOATING])[0], [FLOATING]);
         assert!(run(&mut claims, 30 * SECOND, CUT_OFF, &[FLOATING])[1].is_empty());
         assert!(run(&mut claims, 20 * SECOND, STANDBY, &[FLOATING])[1].is_empty());
+    }
+
+    #[test]
+    fn an_address_that_lapsed_during_an_outage_is_not_announced_as_new() {
+        for on_return in [CUT_OFF, STANDBY] {
+            let mut claims = serving(&[FLOATING]);
+            run(&mut claims, 10 * SECOND, CUT_OFF, &[]);
+            assert!(claims.served().is_empty());
+            assert!(run(&mut claims, 20 * SECOND, on_return, &[FLOATING])[1].is_empty());
+            assert_eq!(claims.served(), [FLOATING].into());
+        }
+    }
+
+    #[test]
+    fn a_process_that_started_during_an_outage_catches_up_before_it_announces() {
+        let mut claims = Claims::new(ROUTER, LAST, [FLOATING]);
+        assert!(run(&mut claims, 20 * SECOND, CUT_OFF, &[FLOATING])[1].is_empty());
+        assert!(run(&mut claims, CATCH_UP, STANDBY, &[FLOATING])[1].is_empty());
+        assert_eq!(run(&mut claims, SECOND, STANDBY, &[FLOATING])[0], [FLOATING]);
+    }
+
+    #[test]
+    fn a_muted_node_announces_nothing() {
+        let mut claims = serving(&[]);
+        let muted = Standing { is_muted: true, ..STANDBY };
+        assert!(run(&mut claims, 5 * SECOND, muted, &[ROUTER])[1].is_empty());
+        assert_eq!(run(&mut claims, 2, STANDBY, &[ROUTER])[0], [ROUTER]);
     }
 
     #[test]

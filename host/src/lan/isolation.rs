@@ -8,8 +8,8 @@ use super::claims::SECOND;
 
 /// Longer than the pause between two announcements of the routers' address.
 const SILENCE: u64 = 7 * SECOND;
-/// How long other nodes have to respond to the probes.
-const PROBING: u64 = 2 * SECOND;
+/// How long other nodes have to respond to the probes. A link can receive for a second or two before it can send.
+const PROBING: u64 = 5 * SECOND;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -108,9 +108,9 @@ mod tests {
             run(&mut isolation, SILENCE, false, false);
             assert!(run(&mut isolation, 60 * SECOND, false, false).iter().all(|it| it.is_muted));
 
-            let back = run(&mut isolation, 4 * SECOND, is_in_contact, has_lan);
+            let back = run(&mut isolation, 7 * SECOND, is_in_contact, has_lan);
             let muted = back.iter().take_while(|it| it.is_muted);
-            assert_eq!(muted.filter(|it| it.probes_addresses).count(), 5);
+            assert!((12..=13).contains(&muted.filter(|it| it.probes_addresses).count()));
             assert!(!back.last().unwrap().is_muted);
         }
     }

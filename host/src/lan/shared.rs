@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use ipnet::Ipv4Net;
 
 use super::arp::{self, Link};
-use super::claims::{Claims, TICK};
+use super::claims::{Claims, Standing, TICK};
 use super::isolation::Isolation;
 use super::{DEVICE, Lan, routes};
 use crate::error::Result;
@@ -54,8 +54,10 @@ impl Host {
     /// Serves this node's part of the range for as long as the node runs.
     pub(crate) async fn share_lan(&self) -> Infallible {
         let mut last_problem = None;
+        // It outlives a failed command, because a new one would forget that the node was cut off.
+        let mut session = None;
         loop {
-            let problem = self.share_current_lan().await.err().map(|error| error.to_string());
+            let problem = self.share_current_lan(&mut session).await.err().map(|error| error.to_string());
             if let Some(error) = problem.as_ref().filter(|_| problem != last_problem) {
                 tracing::warn!(error, "failed to serve the floating IPs on the LAN; retrying");
             }
@@ -65,15 +67,19 @@ impl Host {
     }
 
     /// Returns when the LAN, the namespace or one of its devices has changed.
-    async fn share_current_lan(&self) -> Result<()> {
+    async fn share_current_lan<'a>(&'a self, kept: &mut Option<Session<'a>>) -> Result<()> {
         if !self.is_complete() {
             return Ok(());
         }
         let Some(lan) = self.lan()?.filter(|_| self.is_on_lan() == Some(true)) else {
+            *kept = None;
             return self.offer_floating_ips("").await;
         };
         let offer = format!("{FLOATING_RANGE_OPTION}{}-{}", lan.first_floating(), lan.last);
-        let mut session = Session::open(self, lan).await?;
+        let session = match kept.take() {
+            Some(session) if session.is_current()? => kept.insert(session),
+            _ => kept.insert(Session::open(self, lan).await?),
+        };
         session.apply().await?;
         self.offer_floating_ips(&offer).await?;
 
@@ -175,7 +181,7 @@ impl<'a> Session<'a> {
         self.listen();
         let standing = self.host.standing();
         self.guard_against_partition(standing.is_in_contact).await?;
-        let actions = self.claims.tick(standing);
+        let actions = self.claims.tick(Standing { is_muted: self.muted.is_some(), ..standing });
         if self.claims.served() != self.applied.0 {
             self.apply().await?;
         }
