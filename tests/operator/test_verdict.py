@@ -24,6 +24,7 @@ from framework.prediction import (
     tolerance,
 )
 from framework.workloads import MIX, Churn, Ledger
+from rolling import wait_until_ready
 from stores import findings, summary
 from test_damaged_disks import flip
 
@@ -204,6 +205,8 @@ def test_each_zone_may_fail_and_status_says_what_that_costs(new_node, zones):
             assert ledger.unreadable(other) == {}
             assert summary(other)["zones"]["objects_may_fail"]["without_outage"] == 0
             ledger.write(other)
+            # After a restart it has heard of no lost node, so a load balancer sees its lasting verdict.
+            wait_until_ready(other.restart())
 
     # Three replicas of what the smallest zone holds use three of the five nodes.
     assert "40% of the space stays unused, because zone" in cluster[0].cli("status", check=False).stdout
@@ -223,6 +226,18 @@ def test_status_admits_that_a_zone_may_not_fail(new_node, zones, replicas, healt
     assert ("zone-unprotected" in findings(last)) == (health == "unprotected")
     with killed([node for node, zone in zip(cluster, zones, strict=True) if zone == 1]):
         assert ledger.unreadable(last)
+
+
+@pytest.mark.long
+def test_status_says_that_coded_writes_fail_without_two_nodes(new_cluster):
+    first, *others = new_cluster(6, init=("--erasure", "4+2"))
+    swift = first.swift()
+    swift("PUT", "/coded")
+
+    for node in others[:2]:
+        node.kill()
+    wait_until("it is said", lambda: "can fail until a node is back" in findings(first).get("too-few-devices", ""))
+    assert swift.send("PUT", "/coded/large", data=bytes(400_000)).status_code == 503
 
 
 @pytest.mark.long

@@ -56,11 +56,16 @@ struct Count {
 }
 
 impl Count {
-    /// A warning if these devices are too few for a policy's writes, although every node is up.
+    /// A warning if these devices are too few for a policy's writes. Those continue without one node.
     fn blocks_writes(&self, policy: &Policy, nodes: &Count) -> Option<String> {
         let Protection::Erasure(code) = policy.protection else { return None };
-        (nodes.up == nodes.total && self.up + 1 < self.total && self.up < code.write_quorum())
-            .then(|| format!("Writes over 16 KiB to {} can fail until a disk is replaced.", policy.name))
+        let cure = match nodes.total - nodes.up {
+            0 => "a disk is replaced",
+            1 => return None,
+            _ => "a node is back",
+        };
+        (self.up + 1 < self.total && self.up < code.write_quorum())
+            .then(|| format!("Writes over 16 KiB to {} can fail until {cure}.", policy.name))
     }
 }
 

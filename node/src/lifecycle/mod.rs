@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-use kodiak_cluster::{Member, MemberState, Membership, TlsPeers};
+use kodiak_cluster::{Member, MemberState, Membership, RingFile, TlsPeers};
 use kodiak_proxy::store::Store;
 use parking_lot::Mutex;
 
@@ -107,9 +107,19 @@ pub fn is_leaving(membership: &Membership) -> bool {
 
 /// Whether more than half of the storage nodes do not respond to this one. Their own calls to it prove nothing.
 ///
-/// Exactly half is enough to serve, so that one dead node of two does not make the other unready.
+/// Exactly half is enough to serve, so that one dead node of two does not make the other unready. So are fewer that have
+/// a majority of every partition's replicas, as after the loss of a large zone.
 pub fn is_cut_off(membership: &Membership, peers: &TlsPeers) -> bool {
     let map = membership.map();
     let responds = |name: &str| name == membership.name() || peers.has_responded(name, RESPONSE_VALIDITY);
+    let has_majorities = |file: &RingFile| {
+        file.ring().is_ok_and(|ring| {
+            ring.all_partitions().all(|partition| {
+                let responding = ring.primaries(partition).filter(|device| responds(&device.node));
+                2 * responding.count() > ring.primaries(partition).count()
+            })
+        })
+    };
     2 * map.active().filter(|member| responds(&member.name)).count() < map.active().count()
+        && !map.rings().all(|(_, file, _)| has_majorities(file))
 }
