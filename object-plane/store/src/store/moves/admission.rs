@@ -49,7 +49,7 @@ impl Drop for Reservation {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::store) enum Needs {
     EveryDevice,
-    /// The write itself decides, as a client's does.
+    /// The write itself decides, as a client's does, unless it is sure to fail.
     Quorum,
 }
 
@@ -114,8 +114,40 @@ impl Store {
         let questions: Vec<_> = (reservation.demands.values().zip(totals))
             .map(|((replica, _), total)| self.require_headroom(reservation.tree, replica, total, needs))
             .collect();
-        join_all(questions).await.into_iter().collect::<Result<(), StoreError>>()?;
-        Ok(reservation)
+        let mut failed = Vec::new();
+        let mut cause = None;
+        for ((replica, _), result) in reservation.demands.values().zip(join_all(questions).await) {
+            match result {
+                Err(error @ StoreError::Unavailable(_)) if needs == Needs::Quorum => {
+                    failed.push(replica);
+                    cause = Some(error);
+                }
+                other => other?,
+            }
+        }
+        match cause {
+            Some(error) if self.lacks_devices_for_fragments(tree, &failed)? => Err(error),
+            _ => Ok(reservation),
+        }
+    }
+
+    /// Whether no erasure-coded write to this ring can succeed without the `failed` devices.
+    fn lacks_devices_for_fragments(&self, tree: Tree, failed: &[&Replica]) -> Result<bool, StoreError> {
+        let map = self.current_map();
+        let Tree::Blocks(policy) = tree else { return Ok(false) };
+        let Some(code) = map.codec(policy)?.map(|codec| codec.code()) else { return Ok(false) };
+
+        let working: Vec<&Replica> =
+            map.devices(tree)?.filter(|device| !failed.iter().any(|it| it.is(device))).collect();
+        // A write goes on without one device or one whole node.
+        let is_one_failure = match failed {
+            [] | [_] => true,
+            [first, ..] => {
+                failed.iter().all(|it| it.shares_node(first))
+                    && !working.iter().any(|it| it.shares_node(first))
+            }
+        };
+        Ok(working.len() < if is_one_failure { code.data() } else { code.write_quorum() })
     }
 
     /// Fails unless one device can take `bytes` more of a copy. A node of release 0.4.0 cannot tell, and passes.
@@ -131,8 +163,9 @@ impl Store {
             Needs::EveryDevice => question.await,
             Needs::Quorum if replica.is_slow() => return Ok(()),
             Needs::Quorum => match timeout(LENIENT_TIMEOUT, question).await {
-                Ok(Ok(reply)) => Ok(reply),
-                Ok(Err(_)) | Err(_) => return Ok(()),
+                // The write fetches a newer map itself.
+                Ok(Err(NodeError::OldMap)) | Err(_) => return Ok(()),
+                Ok(reply) => reply,
             },
         };
         match reply {
