@@ -21,9 +21,11 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;
 
 /// A pass also counts the objects that failed to move, so after a failure only the moved ones are certain.
+/// A paused move does not report its failures.
 fn done_bytes(report: &MoveReport) -> u64 {
     let done = match (&report.error, report.pass) {
         (Some(_), _) => report.moved_bytes,
+        (None, _) if report.paused => report.moved_bytes,
         (None, 0 | 1) => report.checked_bytes,
         (None, _) => report.total_bytes,
     };

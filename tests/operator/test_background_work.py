@@ -11,7 +11,7 @@ import pytest
 from framework import wait_until
 from framework.prediction import Disk, pulled
 from mixed_disks import Machine
-from sites import B, Site
+from sites import B, Site, rules
 from stores import assert_stored, findings
 from test_layout_space import MIB, WIDE, store
 from test_moves import LARGE, MOVE, add_rule, classes, report
@@ -46,6 +46,9 @@ def test_a_move_is_paused_and_resumed_across_a_crash(site):
 
     site.run("bucket move data --to cold --detach")
     assert "0% done, paused" in site.run("bucket move data --pause")
+    for option in "--dry-run", "--rate=1GiB", "--detach", "--force":
+        assert "cannot be used with" in site.fails(f"bucket move data --resume {option}")
+        assert "cannot be used with" in site.fails(f"bucket move data --pause {option}")
     site.put("new", LARGE)
     site.kill()
     site.node.configure("storage.repair", rate=1 << 30).up()
@@ -145,6 +148,8 @@ def test_a_copy_between_policies_waits_for_a_dead_disk(new_node, disk, job):
         if job == "move":
             node.cli(*MOVE, "data", "--to=cold", "--force", "--detach")
             wait_until("the move has tried three times", lambda: report(node)["pass"] > 3)
+            assert ": 0% done, paused" in site.run("bucket move data --pause")
+            node.cli(*MOVE, "data", "--resume", check=False)
         else:
             add_rule(site, Transitions=TO_COLD)
         wait_until("the cause is named", lambda: "device d1" in findings(node).get("move-failing", ""))
@@ -152,6 +157,55 @@ def test_a_copy_between_policies_waits_for_a_dead_disk(new_node, disk, job):
 
     wait_until("all has moved", lambda: all(it == ["COLD"] for it in classes(site).values()), retry_on=AssertionError)
     assert_stored(node, objects)
+
+
+def connect_for(job, source, target):
+    """Returns the site that runs the job."""
+    runner, other = (target, source) if job == "import" else (source, target)
+    runner.connect(other.start())
+    return runner
+
+
+def start_transfer(job, source, target, bucket, objects):
+    source.create(bucket, versioned=True)
+    if job == "replication":
+        target.node.swift()("PUT", f"/{bucket}")
+        target.s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+        destination = {"Destination": {"Bucket": f"arn:aws:s3:::{bucket}"}}
+        source.s3.put_bucket_replication(Bucket=bucket, ReplicationConfiguration=rules(destination))
+    for key, content in objects.items():
+        source.put(key, content, Bucket=bucket)
+    if job == "import":
+        target.run(f"import start far/{bucket} --detach")
+
+
+def wait_until_arrived(target, bucket, objects):
+    wait_until(f"{bucket} has arrived", lambda: target.names(Bucket=bucket) == sorted(objects), timeout=180)
+    assert {key: target.get(key, Bucket=bucket) for key in objects} == objects
+
+
+@long
+@pytest.mark.parametrize("job", ["import", "replication"])
+def test_a_transfer_waits_for_dead_disks_and_holds_up_no_other_bucket(new_node, disk, job):
+    node = new_node("target")
+    disks = [Disk(node, f"d{number}", disk(f"disk{number}", 256)) for number in range(1, 7)]
+    target = Site(node.up("--services", "none", "--replicas=5", "--device", *(it.path for it in disks)))
+    source = Site(new_node("source").up("--services", "none"))
+    runner = connect_for(job, source, target)
+    target.run("cluster policy add cold --erasure 4+2")
+    node.swift()("PUT", "/data", headers={"X-Storage-Policy": "cold"})
+    objects = {f"key{number}": random.Random(number).randbytes(4 * MIB) for number in range(10)}
+
+    # Five replicas take writes without these disks, and 4+2 does not.
+    with pulled(disks[:2]):
+        before = written_bytes(node)
+        start_transfer(job, source, target, "data", objects)
+        wait_until("the job waits", lambda: "transfer-failing" in findings(runner.node), timeout=180)
+        start_transfer(job, source, target, "other", {"small": b"arrives"})
+        wait_until_arrived(target, "other", {"small": b"arrives"})
+        assert written_bytes(node) - before < 5 * MIB
+
+    wait_until_arrived(target, "data", objects)
 
 
 def failures_during(nodes, change):

@@ -33,6 +33,10 @@ def predicted(node, bucket, policy):
     return [float(figure) for figure in found.groups()]
 
 
+def segment_mib(disks):
+    return sum(path.stat().st_blocks * 512 for it in disks for path in it.path.rglob("*.vol")) / MIB
+
+
 def wait_until_two_disks_may_fail(node):
     wait_until("two disks may fail", lambda: DISKS_DOWN.count(summary(node)) == 2)
 
@@ -66,6 +70,8 @@ def test_small_objects_take_the_space_that_the_dry_run_predicts(new_node, disk):
 
     assert "Moved 200 objects" in node.cli(*MOVE, "kept", "--to=wide").stdout
     wait_until("the old copies are gone", lambda: predicted(node, "kept", "Policy-0")[0] == pytest.approx(end, rel=0.2))
+    # The open segment of each disk may keep 16 MiB of garbage.
+    wait_until("compaction has returned their space", lambda: segment_mib(disks) < 1.2 * end + 16 * len(disks))
     with pulled(disks[:2]):
         assert_stored(node, objects)
 
@@ -77,6 +83,9 @@ def test_a_moved_store_takes_the_two_failures_that_status_allows(new_node, disk)
     node.cli(*WIDE, "--default")
     node.cli(*MOVE, "kept", "--to=wide")
     wait_until_two_disks_may_fail(node)
+
+    back = node.cli(*MOVE, "kept", "--to=Policy-0", "--dry-run").stderr
+    assert "now survives the loss of any 2 disks. After the move it survives the loss of any 1 disk" in back
 
     # A new object in the old policy counts at once, and stops counting when it is gone.
     node.swift()("PUT", "/late", headers={"X-Storage-Policy": "Policy-0"})

@@ -30,6 +30,9 @@ const EXAMPLES: &str = "Examples:
 Clients keep working meanwhile. The move continues if you interrupt the command, and after a crash.
 Run the command again to wait for it or to change its rate. To undo a move, move the bucket back.";
 
+/// clap does not enforce `requires = "to"` beside an option that conflicts with `--to`.
+const FOR_STARTING: [&str; 5] = ["to", "rate", "dry_run", "detach", "force"];
+
 /// See `kodiak bucket move --help`.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES, group = ArgGroup::new("source").multiple(true))]
@@ -53,10 +56,10 @@ pub struct Move {
     #[arg(long, short, requires = "to")]
     detach: bool,
     /// Stop copying until --resume. New objects still go to the new policy.
-    #[arg(long, requires = "source", conflicts_with_all = ["to", "resume"])]
+    #[arg(long, requires = "source", conflicts_with = "resume", conflicts_with_all = FOR_STARTING)]
     pause: bool,
     /// Continue a paused move.
-    #[arg(long, requires = "source", conflicts_with = "to")]
+    #[arg(long, requires = "source", conflicts_with_all = FOR_STARTING)]
     resume: bool,
     /// Start even if the data may not fit, or if a failed disk or node keeps that from being checked.
     #[arg(long, requires = "to")]
@@ -178,7 +181,8 @@ fn prepare(arguments: &Move, destination: &Destination, plan: &MovePlan) -> Resu
     let leaving = plan.moves.iter().map(|(policy, amount)| format!("{policy}={}", amount.bytes));
     let request = Request::new::<PrepareMove>(json!({
         "record_policy": plan.record_policy, "to": plan.to, "leaving": Vec::from_iter(leaving),
-        "from_records": plan.leaves_records.bytes, "segments": Vec::from_iter(plan.weaker_segments.values()),
+        "from_records": plan.leaves_records.bytes, "target_is_unused": !plan.uses_target,
+        "segments": Vec::from_iter(plan.weaker_segments.values()),
         "rate": arguments.rate.map(|rate| rate.as_u64()), "dry_run": arguments.dry_run, "force": arguments.force,
     }));
     client::run(destination, &request, Rc::new(Printer::new(arguments.json)))?;

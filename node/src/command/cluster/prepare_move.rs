@@ -37,6 +37,9 @@ pub struct PrepareMove {
     /// The part of those bytes that is stored in records so far.
     #[arg(long, default_value_t = 0)]
     from_records: u64,
+    /// No object is in the new policy yet.
+    #[arg(long)]
+    target_is_unused: bool,
     /// A policy with segments of the bucket's large objects, which do not move. Repeatable.
     #[arg(long)]
     segments: Vec<String>,
@@ -107,7 +110,7 @@ fn prepare_move(folder: &Path, needs: &PrepareMove) -> Result<()> {
         plan.check_space(&review, &after).context("cannot move the bucket (--force skips this check)")?;
     }
 
-    plan.describe(&review, &after, needs.rate);
+    plan.describe(&review, &after, needs);
     if needs.dry_run {
         return Ok(());
     }

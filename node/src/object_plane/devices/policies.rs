@@ -70,7 +70,8 @@ impl Devices<'_> {
         let waiting = self.backfilling()?;
         // The other new replicas of its partitions wait for a full device, so they may never finish.
         if let Some(name) = self.node.stalled_devices().first() {
-            anyhow::bail!(self.inventory.lock().stalled_error(name));
+            let cause = self.inventory.lock().stalled_error(name);
+            anyhow::bail!("{cause}. If the device gets enough space, run this command again to finish it");
         }
         // Counted again, because a device that has just stopped being full was left out.
         if let waiting @ 1.. = waiting.max(self.backfilling()?) {

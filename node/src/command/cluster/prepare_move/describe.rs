@@ -6,7 +6,7 @@ use bytesize::ByteSize;
 use kodiak_ring::Ring;
 use kodiak_storage_api::{Placement, Policy, PolicyIndex, Protection, Tolerance};
 
-use super::{Move, failures, listing_replicas, policy};
+use super::{Move, PrepareMove, failures, listing_replicas, policy};
 use crate::output::complain;
 use crate::review::Review;
 use crate::review::raise::stored_bytes;
@@ -18,10 +18,10 @@ fn weaker(mut one: Tolerance, other: Tolerance) -> Tolerance {
 }
 
 impl Move {
-    pub(super) fn describe(&self, review: &Review, after: &Placement, rate: Option<u64>) {
+    pub(super) fn describe(&self, review: &Review, after: &Placement, needs: &PrepareMove) {
         Move::describe_replicas(&review.placement, after);
-        self.describe_space(review, after, rate);
-        self.describe_tolerance(&review.placement, after);
+        self.describe_space(review, after, needs.rate);
+        self.describe_tolerance(&review.placement, after, needs.target_is_unused);
         self.describe_other_disks(after);
     }
 
@@ -77,13 +77,14 @@ impl Move {
         ));
     }
 
-    fn describe_tolerance(&self, before: &Placement, after: &Placement) {
+    fn describe_tolerance(&self, before: &Placement, after: &Placement, target_is_unused: bool) {
         // No more than `kodiak status` says of each policy, although a bucket with more record replicas may survive more.
         let reported = |placement: &Placement, blocks: PolicyIndex| {
             weaker(self.survives(placement, blocks), placement.tolerance(policy(placement, blocks)))
         };
         let used = self.leaving.iter().map(|(index, _)| index).chain(&self.segments);
-        let now = used.map(|index| reported(before, *index)).fold(reported(before, self.to), weaker);
+        let first = self.leaving.first().filter(|_| target_is_unused).map_or(self.to, |(index, _)| *index);
+        let now = used.map(|index| reported(before, *index)).fold(reported(before, first), weaker);
         let later =
             self.segments.iter().map(|index| reported(after, *index)).fold(reported(after, self.to), weaker);
         let reason =

@@ -58,6 +58,9 @@ pub struct MovePlan {
     pub weaker_segments: BTreeMap<String, String>,
     /// Small objects that are stored in their records, and objects that are in `to` already.
     pub stays: Amount,
+    /// Whether any object is in `to` already.
+    #[serde(default)]
+    pub uses_target: bool,
     /// Objects that keep a storage class of their own, because it is as safe as `to`.
     pub keeps_class: Amount,
     /// Where the next part begins, unless this is the last one.
@@ -74,6 +77,7 @@ impl MovePlan {
         self.leaves_records.add(part.leaves_records);
         self.weaker_segments.extend(part.weaker_segments);
         self.stays.add(part.stays);
+        self.uses_target |= part.uses_target;
         self.keeps_class.add(part.keeps_class);
         self.next = part.next;
     }
@@ -184,6 +188,7 @@ impl Moves {
 
     fn count_planned(&self, plan: &mut MovePlan, bucket: &Directory, stored: Stored, to: PolicyIndex) {
         let amount = Amount { objects: 1, bytes: stored.size };
+        plan.uses_target |= self.store.object_policy(bucket, stored) == to;
         match self.policy_to_leave(bucket, stored, to) {
             Some(from) => {
                 plan.moves.entry(self.store.policies().name(from).to_owned()).or_default().add(amount);
