@@ -181,13 +181,13 @@ def test_writes_that_two_remaining_replicas_have_missed_are_never_reported_absen
 
     def write_some():
         # Each store places the names differently, and about a third of them cannot be written.
-        for number in range(120):
+        for number in range(200):
             content = random.Random(number).randbytes(200_000)
             if f"/kept/new{number}" not in missed and swift.send("PUT", f"/kept/new{number}", data=content).ok:
                 missed[f"/kept/new{number}"] = content
-            if len(missed) == 45:
-                return True
-        return False
+        # The full devices take the first writes into space that they have preallocated.
+        logs = [path.read_bytes() for filler in fillers for path in filler.parent.rglob("*.vol")]
+        return sum(all(content[:16] not in log for log in logs) for content in missed.values()) >= 45
 
     wait_until("enough writes are acknowledged", write_some)
     # Repair must not hide the differences once the space returns.

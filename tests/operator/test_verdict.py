@@ -86,6 +86,8 @@ def test_the_verdict_of_a_healthy_cluster_does_not_flap_under_load(trial):
 def test_aborted_uploads_leave_no_block_that_looks_like_a_missed_write(new_node, disk):
     trial = Trial(new_node, disk, REPLICAS)
     trial.restart_all(repair_rate=STALLED)
+    # A start's catch-up can copy a block of an upload in progress, which only the stalled repair would even out.
+    wait_until_ready(*trial.cluster)
 
     with Churn(trial.cluster, seed=1, large=9 << 20, mix={"aborted": 1}) as churn:
         wait_until("40 uploads were aborted", lambda: churn.completed()["aborted"] >= 40)
