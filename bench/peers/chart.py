@@ -15,6 +15,8 @@ PANELS = {Operation.PUT: "PUT", Operation.FIRST_GET: "First GET, from disk", Ope
 NOT_RIVALS = ("kodiak", "before", "nginx")
 COLOURS = {"kodiak": "#2f81f7", "before": "#79c0ff", "minio": "#e8590c", "garage": "#2da44e", "garage-fsync": "#12a5a5",
            "seaweedfs": "#a371f7", "radosgw": "#db61a2", "swift": "#bf8700", "nginx": "#8b949e"}
+# The legend marks the stores that do less work than Kodiak.
+REMARKS = {"garage": " (no fsync)", "seaweedfs": " (no fsync)", "nginx": " (static files)"}
 LOSS = "#e5484d"
 # The background is opaque, so the chart stays readable if the page's theme differs from the system's.
 STYLE = """
@@ -51,6 +53,15 @@ def line(store: str, points: str) -> str:
     return f'<polyline stroke="{COLOURS[store]}" stroke-width="{width}"{dashes} points="{points}"/>'
 
 
+def document(title: str, height: int, elements: list[str]) -> str:
+    return "\n".join([
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" '
+        f'height="{height}" role="img">',
+        f"<title>{html.escape(title)}</title>", f"<style>{STYLE}</style>",
+        f'<rect class="page" width="{WIDTH}" height="{height}" rx="6"/>', *elements, "</svg>", "",
+    ])
+
+
 class Chart:
     def __init__(self, results: Results) -> None:
         self.results = results
@@ -80,7 +91,7 @@ class Chart:
         lines: list[list[str]] = [[]]
         x = float(LEFT)
         for store in self.stores:
-            name = self.results.stores[store].name + (" (static files)" if store == "nginx" else "")
+            name = self.results.stores[store].name + REMARKS.get(store, "")
             width = 50 + 7 * len(name)
             if x + width > WIDTH:
                 lines.append([])
@@ -143,13 +154,7 @@ class Chart:
             bottom = axis.top + axis.height + 16
         svg.append(text(LEFT, bottom + 20, f"Medians. One node and its client share {self.results.machine}.",
                         "start", "note"))
-        height = round(bottom + 32)
-        return "\n".join([
-            f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" width="{WIDTH}" '
-            f'height="{height}" role="img">',
-            "<title>Object store throughput by object size</title>", f"<style>{STYLE}</style>",
-            f'<rect class="page" width="{WIDTH}" height="{height}" rx="6"/>', *svg, "</svg>", "",
-        ])
+        return document("Object store throughput by object size", round(bottom + 32), svg)
 
 
 def draw(results: Results) -> str | None:

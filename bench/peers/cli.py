@@ -12,13 +12,17 @@ replica. kodiak-ec has six nodes with 4+2 erasure coding, and minio-ec has six d
 kodiak-disks has 4+2 on six devices in one process, and kodiak-degraded the same with one missing.
 kodiak-3 and swift-3 have three replicas.
 
+Kodiak always uses TLS between nodes, and minio uses plain HTTP. minio-tls uses TLS between nodes, which also
+requires HTTPS of its clients. It is therefore compared with kodiak-https, whose clients use HTTPS too.
+These two stores run only in the parts replicated and erasure.
+
 Prints Markdown tables, and writes peers.json and peers.svg. Exits with 1 if anything failed.
 
 examples:
   bench/peers/run target/release
   bench/peers/run target/release --parts replicated,clients --merge
   bench/peers/run target/release --stores kodiak,minio --loads get --sizes 8MiB --rounds 1
-  bench/peers/run target/release --stores garage,seaweedfs --merge
+  bench/peers/run target/release --stores radosgw,swift --merge
   bench/peers/run --report --details
 """
 
@@ -96,6 +100,8 @@ def create_plan(given: argparse.Namespace) -> rounds.Plan:
         raise ValueError("the store `before` needs --before PATH")
     if given.before and "before" not in keys:
         keys.insert(1, "before")
+    if "minio-tls" in keys and "kodiak" in keys and "kodiak-https" not in keys:
+        keys.insert(keys.index("minio-tls"), "kodiak-https")
     chosen = [catalog[key] for key in keys]
     names = choose("load", given.loads, loads.names()) if given.loads else loads.default_names()
     sizes = list(loads.CONCURRENCY if given.loads or given.sizes else loads.DEFAULT_SIZES)
@@ -133,7 +139,7 @@ def report(results: Results, given: argparse.Namespace) -> None:
 
 
 def hold(plan: rounds.Plan) -> None:
-    for store in plan.stores:
+    for store in (store for store in plan.stores if not store.three_nodes_only):
         with rounds.running(plan, store, https=False) as driver:
             print(f"{store.server.name}: {driver.folder / 'endpoints.json'}")
             input("Press Enter to stop it. ")

@@ -17,6 +17,8 @@ class Kodiak:
     name = "Kodiak"
     synced = "data and records, every write"
     api = "s3"
+    # Further options of `kodiak up` for each node of a cluster.
+    node_options: tuple[str, ...] = ()
 
     def __init__(self, programs, hosts=None):
         self.program = programs / "kodiak"
@@ -36,11 +38,13 @@ class Kodiak:
     def start_replicated(self, daemons: Daemons, folder: Path, hosts: dict[str, Host], *options: str) -> dict[str, Any]:
         cluster = KodiakCluster(self.program.parent, hosts)
         cluster.program = self.program
+        cluster.node_options = self.node_options
         return cluster.start(daemons, folder, *options)
 
     def start_erasure(self, daemons: Daemons, folder: Path, hosts: dict[str, Host], *options: str) -> dict[str, Any]:
         cluster = KodiakCluster(self.program.parent, hosts)
         cluster.program = self.program
+        cluster.node_options = self.node_options
         cluster.devices = 2
         cluster.protection = ("--erasure", "4+2")
         return cluster.start(daemons, folder, *options)
@@ -49,6 +53,13 @@ class Kodiak:
         process = daemons.start(name, *self.hosts[name].enter, self.program, "up", "--data", data, *arguments)
         daemons.wait("endpoints.json", (data / "endpoints.json").exists)
         return process
+
+
+class KodiakHttps(Kodiak):
+    """Nodes that serve their clients over HTTPS, as MinIO's do when they use TLS among themselves."""
+
+    name = "Kodiak, HTTPS"
+    node_options = ("--tls",)
 
 
 class KodiakCluster(Kodiak):
@@ -70,7 +81,7 @@ class KodiakCluster(Kodiak):
                 token = install.output_of(self.program, "cluster", "token", "--data", folder / "n1").split()[-1]
                 install.output_of(self.program, "cluster", "join", "--data", data, *place,
                                   env=os.environ | {"KODIAK_TOKEN": token})
-            self.up(daemons, name, data)
+            self.up(daemons, name, data, *self.node_options)
         self.wait_until_filled(folder)
         return json.loads((folder / "n1" / "endpoints.json").read_text())
 

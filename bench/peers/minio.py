@@ -3,6 +3,7 @@
 import base64
 import json
 import secrets
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -47,25 +48,32 @@ class Minio:
     def start_erasure(self, daemons: Daemons, folder: Path, hosts: dict[str, Host]) -> dict[str, Any]:
         return self.start_nodes(daemons, folder, hosts, drives_each=2, parity=2)
 
+    def issue_node_certificate(self, folder: Path, hosts: dict[str, Host]) -> Path | None:
+        """Returns the certificate authority's file, or None if the nodes use plain HTTP."""
+        return None
+
     def start_nodes(self, daemons: Daemons, folder: Path, hosts: dict[str, Host], drives_each: int,
                     parity: int) -> dict[str, Any]:
         access, secret = secrets.token_hex(10), secrets.token_hex(20)
         settings = {"MINIO_ROOT_USER": access, "MINIO_ROOT_PASSWORD": secret, "HOME": str(folder),
                     "MINIO_ROOTDRIVE_THRESHOLD_SIZE": "1MiB", "MINIO_STORAGE_CLASS_STANDARD": f"EC:{parity}"}
         addresses = {name: f"{host.address}:9000" for name, host in hosts.items()}
-        drives = [f"http://{address}{folder / name}-{number}"
+        ca_file = self.issue_node_certificate(folder / "certs", hosts)
+        scheme = "https" if ca_file else "http"
+        drives = [f"{scheme}://{address}{folder / name}-{number}"
                   for name, address in addresses.items() for number in range(drives_each)]
         for name, address in addresses.items():
             daemons.start(name, *hosts[name].enter, self.program, "server", "--quiet", "--address", address,
                           "--certs-dir", folder / "certs", *drives, environment=OFFLINE | settings)
-        urls = [f"http://{address}" for address in addresses.values()]
+        urls = [f"{scheme}://{address}" for address in addresses.values()]
         for url in urls:
-            daemons.wait("write quorum", answers(f"{url}/minio/health/cluster"))
+            daemons.wait("write quorum", answers(f"{url}/minio/health/cluster", ca_file))
         s3 = {"url": urls[0], "access_key": access, "secret_key": secret, "region": "us-east-1"}
+        admin = S3Endpoint(**s3, ca_file=str(ca_file) if ca_file else None)
 
         def backend() -> Any:
             try:
-                return json.loads(S3Endpoint(**s3).request("GET", "/minio/admin/v3/info").body)["backend"]
+                return json.loads(admin.request("GET", "/minio/admin/v3/info").body)["backend"]
             except RequestFailed:
                 return {}
 
@@ -73,7 +81,7 @@ class Minio:
         daemons.wait("complete erasure set", lambda: backend().get("onlineDisks") == len(drives))
         if (used := backend().get("standardSCParity")) != parity:
             raise DidNotStart(f"MinIO uses EC:{used} instead of EC:{parity}")
-        return {"s3": s3}
+        return {"s3": s3, "ca_file": admin.ca_file}
 
     def start_server(self, daemons: Daemons, folder: Path, ca_file: Path | None, **settings: str) -> dict[str, Any]:
         access, secret = secrets.token_hex(10), secrets.token_hex(20)
@@ -86,6 +94,19 @@ class Minio:
         daemons.wait("write quorum", answers(f"{url}/minio/health/cluster", ca_file))
         s3 = {"url": url, "access_key": access, "secret_key": secret, "region": "us-east-1"}
         return {"s3": s3, "ca_file": ca_file and str(ca_file)}
+
+
+class MinioTls(Minio):
+    """Nodes that use TLS among themselves. MinIO has one listener, so its clients use HTTPS too."""
+
+    name = "MinIO, TLS"
+
+    def issue_node_certificate(self, folder: Path, hosts: dict[str, Host]) -> Path:
+        issued = certificates.issue(folder, [host.address for host in hosts.values()])
+        # MinIO verifies the other nodes against the authorities in CAs/.
+        (folder / "CAs").mkdir()
+        shutil.copy(issued.ca_file, folder / "CAs")
+        return issued.ca_file
 
 
 class MinioErasure(Minio):

@@ -3,17 +3,19 @@
 from dataclasses import dataclass
 
 import targets
-from loads import MIB, SWEEP, Load, Operation, Part, scenarios
+from loads import MIB, SWEEP, THREE_NODES, Load, Operation, Part, scenarios
 from minio import THREE_NODE_PARITY
 from report import figure, table
 from results import Metric, Results, Series, Spread, ratio
 
 MISSING = "–"
 # The first of these that was measured is the subject of a table's ratios.
-SUBJECTS = ("kodiak", "kodiak-disks", "kodiak-ec", "kodiak-3")
+SUBJECTS = ("kodiak", "kodiak-https", "kodiak-disks", "kodiak-ec", "kodiak-3")
 # The subject's p99, CPU time and memory appear beside those of these stores.
-RIVALS = ("before", "minio", "minio-ec", "swift-3")
+RIVALS = ("before", "minio", "minio-tls", "garage", "garage-fsync", "seaweedfs", "minio-ec", "swift-3")
 REFERENCES = (*RIVALS, "nginx", "kodiak-degraded")
+# These have tables of their own, so that a ratio never compares HTTPS clients with HTTP clients.
+HTTPS_STORES = ("kodiak-https", "minio-tls")
 PRODUCTION = {
     Part.ENCRYPTED: "Versioned bucket with SSE-S3 over HTTPS",
     Part.REPLICATED: f"Three nodes: Kodiak with three replicas, MinIO with EC:{THREE_NODE_PARITY}",
@@ -60,10 +62,11 @@ def rate_cell(results: Results, store: str, load: Load, ranges: bool) -> str:
     return text
 
 
-def comparison(results: Results, loads: list[Load], cluster: bool) -> str:
+def comparison(results: Results, loads: list[Load], cluster: bool, https: bool = False) -> str:
     """One row for each load: the rates, the subject's ratios, and its costs beside its rivals'."""
     stores = [key for key, store in results.stores.items()
-              if store.cluster == cluster and any(results.samples_of(key, load) for load in loads)]
+              if store.cluster == cluster and (key in HTTPS_STORES) == https
+              and any(results.samples_of(key, load) for load in loads)]
     if not stores:
         return ""
     subject = next((key for key in SUBJECTS if key in stores), stores[0])
@@ -83,8 +86,23 @@ def comparison(results: Results, loads: list[Load], cluster: bool) -> str:
             ])
     legend = f"p99, CPU time per operation and peak memory are for {' / '.join(names[key] for key in costed)}."
     if references:
-        legend = f"× is {names[subject]}'s rate divided by the other's. {legend}"
+        legend = f"× is the rate of {names[subject]} divided by the other's. {legend}"
     return f"{table([*headings, *(cost.heading for cost in COSTS)], rows)}\n\n{legend}"
+
+
+def production_tables(results: Results, loads: list[Load], part: Part) -> str:
+    """A three-node part has one table for MinIO without TLS, and one for MinIO with it."""
+    own = [load for load in loads if load.part is part]
+    plain = comparison(results, own, cluster=False)
+    if part not in THREE_NODES:
+        return plain
+
+    captioned = {
+        "Clients use HTTP. Between nodes, Kodiak uses TLS and MinIO uses plain HTTP.": plain,
+        "Clients use HTTPS, and both stores use TLS between nodes.":
+            comparison(results, own, cluster=False, https=True),
+    }
+    return "\n\n".join(f"{caption}\n\n{text}" for caption, text in captioned.items() if text)
 
 
 def details(results: Results, loads: list[Load]) -> str:
@@ -183,8 +201,7 @@ def markdown(results: Results, detailed: bool) -> str:
         "Stores": setup(results),
         "Object sizes": comparison(results, sweep, cluster=False),
         "Other loads": comparison(results, [load for load in others if load.part is Part.BASIC], cluster=False),
-        **{heading: comparison(results, [load for load in others if load.part is part], cluster=False)
-           for part, heading in PRODUCTION.items()},
+        **{heading: production_tables(results, others, part) for part, heading in PRODUCTION.items()},
         "Real clients": client_table(results),
         "Clusters": comparison(results, sweep, cluster=True),
         "Targets": target_table(results),
