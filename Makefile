@@ -336,7 +336,7 @@ bench-up: ## Compare tokens, S3 with identity's keys and pages in the build of `
 	@scripts/packages $(CLOUD_PACKAGES) wrk
 	@$(ENV) scripts/isolated bench/compute/compare.py "$$CARGO_TARGET_DIR/release" "$(BEFORE)" $(ARGS)
 
-bench-peers: build ## Measure MinIO and nginx beside Kodiak: one node, three nodes, encrypted, real clients, floods (BEFORE=OTHER-KODIAK)
+bench-peers: build ## Measure MinIO, Garage, SeaweedFS and nginx beside Kodiak: one node, three nodes, encrypted, real clients, floods (BEFORE=OTHER-KODIAK)
 	@scripts/packages python3-venv openssl
 	@$(ENV) bench/peers/run "$$CARGO_TARGET_DIR/release" $(if $(BEFORE),--before "$(BEFORE)") $(ARGS)
 	@$(ENV) bench/peers/ring "$$CARGO_TARGET_DIR/release"
@@ -380,7 +380,7 @@ bench-disks: build ## Measure a volume on three nodes beside Ceph RBD (ARGS="--b
 	@scripts/packages postgresql fio
 	@$(ENV) scripts/postgres "$$(scripts/clients)/bin/python" bench/volume/replicated.py "$$CARGO_TARGET_DIR/release/kodiak" $(ARGS)
 
-bench-node-disk: build ## Measure a volume on one node with 2+1 beside qemu-nbd, and beside a larger one with 100 snapshots
+bench-node-disk: build ## Measure a volume on one node with 2+1 beside qemu-nbd, and beside a larger one with 100 snapshots (ARGS="--before OTHER-KODIAK")
 	@scripts/packages fio qemu-utils
 	@$(ENV) "$$(scripts/clients)/bin/python" bench/volume/one_node.py "$$CARGO_TARGET_DIR/release/kodiak" $(ARGS)
 

@@ -2,9 +2,11 @@
 
 Run it with `make bench-node-disk`. A second volume is ten times as large and has 100 snapshots. It gets the same loads
 on a part of the same size, so that only its size and its snapshots differ. The run needs about 30 times `--size` of
-free space.
+free space. `--snapshots 0` skips the second volume.
 
 Kodiak's write rates include the detach, which stores the writes that are still in its journal.
+
+Prints a Markdown table, and writes volume-one-node.json for draw.py.
 """
 
 import argparse
@@ -20,6 +22,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[2] / "tests"))
 
+from figures import KODIAK, ONE_NODE_FILE, P99, QEMU, RESULTS, Figures
 from framework import Api, Node, wait_until, wait_until_available  # type: ignore[import-not-found]
 from replicated import SMALL, Loads, attached, commits, fio, p99_ms, start
 
@@ -29,6 +32,8 @@ Disk = Callable[[], AbstractContextManager[tuple[str, str]]]
 #: This row is followed by one with its p99.
 DEEP = "Random 4 KiB writes/s, depth 16"
 LARGER = 10
+BEFORE = "Before"
+LARGER_VOLUME = "Larger volume"
 
 
 def loads(mebibytes: int, seconds: int) -> Loads:
@@ -59,6 +64,21 @@ def raw_file(path: Path) -> Iterator[tuple[str, str]]:
             server.terminate()
 
 
+def start_node(folder: Path, binary: Path, running: ExitStack) -> Api:
+    """Returns the node's volume API, without quotas."""
+    node = Node(folder)
+    node.binary = binary.resolve()
+    running.callback(node.close)
+    node.up("--services", "identity,volume", "--devices", 3, "--erasure=2+1").stop()
+    start(node)
+
+    token = node.admin_token()
+    cinder = node.cinder(token)
+    [project] = node.keystone(token)("GET", "/projects?name=admin").json()["projects"]
+    cinder("PUT", f"/os-quota-sets/{project['id']}", json={"quota_set": {"snapshots": -1, "gigabytes": -1}})
+    return cinder
+
+
 def create_volume(cinder: Api, mebibytes: int) -> str:
     volume: str = cinder.create("/volumes", volume={"size": -(-mebibytes // 1024)})["id"]
     wait_until_available(cinder, "volume", volume)
@@ -82,48 +102,75 @@ def measure(disk: Disk, name: str, options: str) -> dict[str, float]:
         ended = time.monotonic()
     closing = time.monotonic() - ended if "write" in options else 0
     figures = {name: result["total_ios"] / (result["runtime"] / 1000 + closing)}
-    return figures | ({"Their p99, ms": p99_ms(result)} if name == DEEP else {})
+    return figures | ({P99: p99_ms(result)} if name == DEEP else {})
 
 
-def report(disks: tuple[Disk, Disk, Disk], rows: Loads) -> None:
-    print("| Load | Kodiak | `qemu-nbd` | Ratio | Larger volume, relative to the first |\n|---|---:|---:|---:|---:|")
+def cells(figures: Figures, row: str) -> dict[str, str]:
+    """One row of the table, by heading."""
+    values = {name: column[row] for name, column in figures.columns.items()}
+    shown = {"Load": row, KODIAK: f"{values[KODIAK]:,.1f}"}
+    if BEFORE in values:
+        shown[BEFORE] = f"{values[BEFORE]:,.1f}"
+    shown[f"`{QEMU}`"] = f"{values[QEMU]:,.1f}"
+    shown["Ratio"] = f"{figures.ratio(row, QEMU):.2f}"
+    if LARGER_VOLUME in values:
+        shown[f"{LARGER_VOLUME}, relative to the first"] = f"{values[LARGER_VOLUME] / values[KODIAK]:.2f}"
+    return shown
+
+
+def report(disks: dict[str, Disk], rows: Loads, mebibytes: int) -> Figures:
+    """The disks take turns at each load. A row is printed as soon as it is complete."""
+    figures = Figures(mebibytes, {column: {} for column in disks})
+    printed = 0
     for name, options in rows.items():
-        ours, theirs, larger = (measure(disk, name, options) for disk in disks)
-        for row, figure in ours.items():
-            ratios = f"{figure / theirs[row]:.2f} | {larger[row] / figure:.2f}"
-            print(f"| {row} | {figure:,.1f} | {theirs[row]:,.1f} | {ratios} |", flush=True)
+        for column, disk in disks.items():
+            figures.columns[column] |= measure(disk, name, options)
+
+        for row in list(figures.columns[KODIAK])[printed:]:
+            shown = cells(figures, row)
+            if not printed:
+                print(f"| {' | '.join(shown)} |\n|---|{'---:|' * (len(shown) - 1)}")
+            print(f"| {' | '.join(shown.values())} |", flush=True)
+            printed += 1
+    return figures
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("kodiak", type=Path)
+    parser.add_argument("--before", type=Path, help="an earlier binary to compare with, on the first volume only")
     parser.add_argument("--size", type=int, default=1024, help="MiB of the first volume, at least 128")
     parser.add_argument("--seconds", type=int, default=15, help="duration of each load")
-    parser.add_argument("--snapshots", type=int, default=100)
+    parser.add_argument("--snapshots", type=int, default=100, help="snapshots of the larger volume; 0 skips it")
+    parser.add_argument("--output", type=Path, default=RESULTS, help="folder for the JSON (default: bench-results)")
     given = parser.parse_args()
     if given.size < 128:
         parser.error("--size must be at least 128")
-    os.environ["KODIAK"] = str(given.kodiak.resolve())
+    if given.snapshots < 0:
+        parser.error("--snapshots must be at least 0")
+    if given.before and not given.before.is_file():
+        parser.error(f"--before {given.before} is not a file; name a kodiak binary")
 
     with tempfile.TemporaryDirectory(prefix="kodiak-", dir="/var/tmp") as folder, ExitStack() as running:
-        node = Node(Path(folder) / "node")
-        running.callback(node.close)
-        node.up("--services", "identity,volume", "--devices", 3, "--erasure=2+1").stop()
-        start(node)
-        token = node.admin_token()
-        cinder, [project] = node.cinder(token), node.keystone(token)("GET", "/projects?name=admin").json()["projects"]
-        cinder("PUT", f"/os-quota-sets/{project['id']}", json={"quota_set": {"snapshots": -1, "gigabytes": -1}})
+        cinder = start_node(Path(folder) / "node", given.kodiak, running)
+        disks: dict[str, Disk] = {KODIAK: partial(attached, cinder, create_volume(cinder, given.size))}
 
-        small, large = create_volume(cinder, given.size), create_volume(cinder, LARGER * given.size)
-        take_snapshots(cinder, large, LARGER * given.size, given.snapshots)
+        if given.before:
+            earlier = start_node(Path(folder) / "before", given.before, running)
+            disks[BEFORE] = partial(attached, earlier, create_volume(earlier, given.size))
 
         file = Path(folder) / "disk.raw"
         file.touch()
         os.truncate(file, given.size << 20)
-        fill(partial(raw_file, file), given.size)
+        disks[QEMU] = partial(raw_file, file)
+        fill(disks[QEMU], given.size)
 
-        disks = partial(attached, cinder, small), partial(raw_file, file), partial(attached, cinder, large)
-        report(disks, loads(given.size, given.seconds))
+        if given.snapshots:
+            large = create_volume(cinder, LARGER * given.size)
+            take_snapshots(cinder, large, LARGER * given.size, given.snapshots)
+            disks[LARGER_VOLUME] = partial(attached, cinder, large)
+
+        report(disks, loads(given.size, given.seconds), given.size).write(given.output / ONE_NODE_FILE)
 
 
 if __name__ == "__main__":

@@ -6,6 +6,8 @@ Needs fio, and 10 GB plus three times the disk in /var/tmp. Both systems sync, a
 
 Kodiak's deferred work counts. Its write rates include the detach, which folds the whole journal, and replaced chunks
 are deleted during the run. An aged disk has deltas of every size, as after hours of random writes.
+
+Prints a Markdown table, and writes volume-replicated.json for draw.py. The ratio is Kodiak's figure divided by Ceph's.
 """
 
 import argparse
@@ -23,6 +25,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+
+from figures import CEPH, KODIAK, P99, REPLICATED_FILE, RESULTS, Figures
 
 ROOT = Path(__file__).parents[2]
 sys.path.append(str(ROOT / "tests/operator"))
@@ -154,6 +158,17 @@ def measure_rbd(rows: Loads, mebibytes: int) -> Iterator[float]:
             yield p99_ms(result)
 
 
+def report(figures: Figures) -> None:
+    has_ratio = CEPH in figures.columns
+    headings = [*figures.columns, *(["Ratio"] if has_ratio else [])]
+    print(f"| {figures.mebibytes} MiB | {' | '.join(headings)} |\n|---|{'---:|' * len(headings)}")
+    for row in figures.columns[KODIAK]:
+        cells = [f"{column[row]:,.0f}" for column in figures.columns.values()]
+        if has_ratio:
+            cells.append(f"{figures.ratio(row, CEPH):.2f}")
+        print(f"| {row} | {' | '.join(cells)} |")
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("kodiak", type=Path)
@@ -163,23 +178,24 @@ def main() -> None:
     parser.add_argument("--sustained", type=int, default=600, help="seconds of random writes, 16 at a time")
     parser.add_argument("--depth", type=int, default=1, help="writes per flush")
     parser.add_argument("--no-ceph", action="store_true")
+    parser.add_argument("--output", type=Path, default=RESULTS, help="folder for the JSON (default: bench-results)")
     parser.add_argument("--inside-ceph", action="store_true", help=argparse.SUPPRESS)
     given = parser.parse_args()
     rows = loads(given.size, given.seconds, given.depth, given.sustained)
     if given.inside_ceph:
         print(json.dumps(list(measure_rbd(rows, given.size))))
         return
-    binaries = {"Kodiak": given.kodiak, "Before": given.before}
+    binaries = {KODIAK: given.kodiak, "Before": given.before}
     columns = {name: list(measure_kodiak(path, rows, given.size)) for name, path in binaries.items() if path}
     if not given.no_ceph:
         command = [str(ROOT / "tests/volume/ceph"), sys.executable, *sys.argv, "--inside-ceph"]
         settings = {"CEPH_OSDS": "3", "CEPH_CACHE": str(1 << 30)}
-        columns["Ceph RBD"] = json.loads(subprocess.check_output(command, env=os.environ | settings))
-    print(f"| {given.size} MiB | {' | '.join(columns)} |\n|---|{'---:|' * len(columns)}")
+        columns[CEPH] = json.loads(subprocess.check_output(command, env=os.environ | settings))
     names = list(rows)
-    names.insert(names.index(SUSTAINED) + 1, "Their p99, ms")
-    for name, *rates in zip(names, *columns.values(), strict=True):
-        print(f"| {name} | {' | '.join(f'{rate:,.0f}' for rate in rates)} |")
+    names.insert(names.index(SUSTAINED) + 1, P99)
+    figures = Figures(given.size, {name: dict(zip(names, rates, strict=True)) for name, rates in columns.items()})
+    report(figures)
+    figures.write(given.output / REPLICATED_FILE)
 
 
 if __name__ == "__main__":
