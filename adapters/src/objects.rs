@@ -178,6 +178,20 @@ impl Objects for Inside {
         }))
     }
 
+    async fn used_policies(&self) -> Result<Vec<u16>> {
+        let all: Vec<u16> = self.store.current_map().policies().iter().map(|(index, _)| index.0).collect();
+        let mut used = Vec::new();
+        for policy in all {
+            // Listing the policy's container would create it.
+            match self.store.container(ACCOUNT, &format!("{}-{policy}", self.container)).await {
+                Ok(_) => used.push(policy),
+                Err(StoreError::NoAccount | StoreError::NoContainer) => {}
+                Err(error) => return Err(failed(error)),
+            }
+        }
+        Ok(used)
+    }
+
     /// As the newest map says: no longer once a cloud has grown.
     fn is_here(&self) -> bool {
         self.store.current_map().has_one_node()

@@ -92,6 +92,20 @@ def test_types_select_policies_and_backups_leave_the_ssds(machine, database):
     io_once(cinder, create(cinder, "volume", size=1, backup_id=backup), "read -P 72 1M 1M", "read -P 73 2M 4k")
 
 
+@pytest.mark.parametrize("database", [None])
+def test_prune_covers_a_policy_that_the_database_does_not_know(machine):
+    node = machine.node
+    cinder = volume_api(node)
+    io_once(cinder, create(cinder, "volume", size=1), "write -P 71 0 1M")
+    assert classes_with(machine, 71) == {"ssd"}
+    node.stop()
+    assert sqlite(node, "SELECT policy FROM chunk_policies")
+    for table in "chunk_policies", "manifest_chunks", "chunks", "journal_rings":
+        sqlite(node, f"DELETE FROM {table}")
+
+    assert "does not list" in node.cli("database", "prune").stdout
+
+
 def test_a_checkpoint_restores_such_a_volume_in_a_store_without_the_policy(
     machine, database, new_node, offsite, request
 ):

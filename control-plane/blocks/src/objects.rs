@@ -49,6 +49,11 @@ pub trait Objects: Send + Sync + 'static {
         None
     }
 
+    /// The indexes of the storage policies whose [place](Objects::in_policy) may have objects.
+    async fn used_policies(&self) -> Result<Vec<u16>> {
+        Ok(Vec::new())
+    }
+
     /// Whether everything that is stored now is on disks of this machine only: it is lost if the machine is.
     fn is_here(&self) -> bool {
         false

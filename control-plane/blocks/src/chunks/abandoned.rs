@@ -22,7 +22,7 @@ use kodiak_sql::error::{Error, Result};
 use kodiak_sql::values;
 use parking_lot::Mutex;
 
-use super::{Chunks, OWN};
+use super::Chunks;
 
 /// Chunks that are freed at this time or later are abandoned. Those of one sweep have the same time.
 pub(super) const NEVER: i64 = 1 << 62;
@@ -143,8 +143,7 @@ impl Chunks {
     /// Why the database may be older than the cloud's own store, or than one of `stores`.
     pub(super) async fn compare_with_stores(&self, mut stores: BTreeSet<String>) -> Result<Option<String>> {
         self.check_database().await?;
-        stores.extend(self.policy_stores().await?);
-        stores.insert(OWN.to_owned());
+        stores.extend(self.own_stores().await?);
         for store in stores {
             if self.objects(&store).is_err() {
                 return Ok(Some(format!("store {store} is not configured")));

@@ -5,7 +5,7 @@
 
 use kodiak_sql::error::{Error, Result};
 
-use super::{Chunks, OWN, store};
+use super::{Chunks, store};
 
 /// Names in one page of the store's listing.
 const PAGE: usize = 1000;
@@ -71,7 +71,7 @@ impl Chunks {
 
     async fn scan(&self, delete: Delete) -> Result<Listing> {
         let mut listing = Listing::default();
-        for store in self.policy_stores().await?.into_iter().chain([OWN.to_owned()]) {
+        for store in self.own_stores().await? {
             self.scan_store(&store, delete, &mut listing).await?;
         }
         Ok(listing)
@@ -109,11 +109,17 @@ impl Chunks {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+    use std::ops::Range;
     use std::sync::Arc;
 
+    use async_trait::async_trait;
+    use bytes::Bytes;
+
     use super::super::tests::{content, open};
-    use super::super::{ensure_space, release};
+    use super::super::{ChunkSettings, ensure_space, release};
     use super::*;
+    use crate::objects::Objects;
     use crate::testing::MemoryObjects;
     use kodiak_sql::clock::Timestamp;
     use kodiak_sql::db::{Database, execute};
@@ -158,6 +164,57 @@ mod tests {
             assert_eq!(objects.names().len(), 3);
             assert_eq!(chunks.audit().await.unwrap(), 3);
             assert!(objects.names().is_empty());
+        })
+        .await;
+    }
+
+    /// A store with one storage policy beside its default place.
+    #[derive(Default)]
+    struct WithPolicy {
+        own: MemoryObjects,
+        policy: Arc<MemoryObjects>,
+    }
+
+    #[async_trait]
+    impl Objects for WithPolicy {
+        async fn put(&self, name: &str, bytes: Bytes) -> Result<()> {
+            self.own.put(name, bytes).await
+        }
+
+        async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
+            self.own.get(name, range).await
+        }
+
+        async fn delete(&self, name: &str) -> Result<()> {
+            self.own.delete(name).await
+        }
+
+        async fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<Vec<String>> {
+            self.own.list(prefix, after, limit).await
+        }
+
+        fn in_policy(&self, _policy: u16) -> Option<Arc<dyn Objects>> {
+            Some(self.policy.clone())
+        }
+
+        async fn used_policies(&self) -> Result<Vec<u16>> {
+            Ok(vec![1])
+        }
+    }
+
+    #[tokio::test]
+    async fn the_audit_covers_a_policy_that_an_older_database_does_not_know() {
+        on_each_database(async |db| {
+            let objects = Arc::new(WithPolicy::default());
+            let chunks = Chunks::open(ChunkSettings::default(), db.clone(), objects.clone()).await.unwrap();
+            objects.policy.damage(&format!("{}/a.00000000000000ff", chunks.space()), content("a"));
+
+            assert_eq!(chunks.report_unlisted().await.unwrap(), 1);
+            let doubt = chunks.compare_with_stores(BTreeSet::new()).await.unwrap();
+            assert!(doubt.unwrap().contains("the database lacks 1 of the store's chunks"));
+
+            assert_eq!(chunks.audit().await.unwrap(), 1);
+            assert!(objects.policy.names().is_empty());
         })
         .await;
     }

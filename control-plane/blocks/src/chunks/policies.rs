@@ -3,6 +3,7 @@
 //! Each policy counts as a store, named `policy:INDEX`. A manifest's store never changes, and has the disk's chunks and its
 //! journal. Every process therefore finds both, whatever its own settings say about new disks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kodiak_sql::db::{Connection, execute, rows};
@@ -58,7 +59,7 @@ impl Chunks {
         self.objects(&self.home())
     }
 
-    /// Makes the sweeper and the audit visit this handle's store. It must precede the first manifest there.
+    /// Makes the sweeper visit this handle's store. It must precede the first manifest there.
     pub(super) async fn register_home(&self) -> Result<()> {
         let Some(policy) = self.1 else { return Ok(()) };
         self.0.db.group(policy, |policy, db| Box::pin(register(db, *policy))).await
@@ -75,6 +76,17 @@ impl Chunks {
             rows(&mut *self.0.db.read().await?, "SELECT policy FROM chunk_policies", values![]).await?;
         let policy = |number: i64| u16::try_from(number).map_err(Error::internal);
         found.iter().map(|row| Ok(store_name(Some(policy(row.get("policy")?)?)))).collect()
+    }
+
+    /// Every store in the cloud's own object store. A restored database may not know all of them.
+    pub(super) async fn own_stores(&self) -> Result<BTreeSet<String>> {
+        let objects = self.objects(OWN)?;
+        let used = objects.used_policies().await?;
+
+        let mut stores = BTreeSet::from_iter(self.policy_stores().await?);
+        stores.extend(used.into_iter().map(|policy| store_name(Some(policy))));
+        stores.insert(OWN.to_owned());
+        Ok(stores)
     }
 
     /// The indexes of the storage policies that hold a disk now.
