@@ -4,11 +4,13 @@ import contextlib
 import json
 import os
 import re
+import signal
 import sqlite3
 import tomllib
 from pathlib import Path
 
 import pytest
+import requests
 from botocore.exceptions import ClientError
 from cloud import MARKUP, Cloud, until
 from framework import wait_until
@@ -142,7 +144,7 @@ def two_hosts(tmp_path, new_node):
     with ReservedPort() as port:
         settings = {"compute.hypervisor": {"driver": "test"}, "compute.hosts": {"listen": port.address}}
         cloud = Cloud(tmp_path / "data", settings)
-        host = new_node("hv1")
+        cloud.host = host = new_node("hv1")
         token = json.loads(cloud.kodiak("host", "token", "hv1", "--json"))["token"]
         host.cli("host", "join", "--driver", "test", KODIAK_TOKEN=token)
         host.spawn("host", "run", "--data", host.folder)
@@ -150,6 +152,30 @@ def two_hosts(tmp_path, new_node):
         yield cloud
         host.cli("down")
         cloud.down()
+
+
+def test_a_drain_is_a_command_that_can_be_listed_and_cancelled(two_hosts):
+    cloud = two_hosts
+    image = cloud.admin.image("base")
+    cloud.admin.post("compute", "/servers", server=dict(name="web", imageRef=image, flavorRef="1", networks="none"))
+    source = cloud.admin.wait("compute", "servers", "web", status="ACTIVE")["OS-EXT-SRV-ATTR:host"]
+
+    def request(method, **options):
+        url = f"{cloud.url}/admin/v1/hosts/{source}/drain"
+        return requests.request(method, url, headers={"X-Auth-Token": cloud.admin.token}, **options)
+
+    # The migration needs both hosts, so it waits.
+    cloud.host.process.send_signal(signal.SIGSTOP)
+    try:
+        assert request("POST", json={}).status_code == 202
+        [running] = json.loads(cloud.kodiak("admin", "commands", "--json"))
+        assert (running["command"], running["user"]) == (f"host drain {source}", "admin")
+        assert request("POST", json={}).status_code == 409
+
+        cloud.kodiak("admin", "cancel", str(running["id"]))
+        assert "cancelled" in until(lambda: request("GET").json()["error"], "the end of the drain")
+    finally:
+        cloud.host.process.send_signal(signal.SIGCONT)
 
 
 def test_a_server_moves_and_a_host_is_drained(two_hosts, open_browser):

@@ -7,71 +7,86 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use hyper::StatusCode;
-use kodiak_compute::{DrainEvent, DrainOptions, DrainReport, drain_host};
+use kodiak_compute::{HostStatus, Hosts};
 use kodiak_dashboard::status::{Checkpoint, Drain};
 use kodiak_service::body::Body;
+use kodiak_service::context::Context;
 use kodiak_service::db::Database;
 use kodiak_service::queue::Queue;
 use kodiak_service::{Error, Result};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use tokio::sync::watch;
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::Admin;
+use super::dashboard_commands::caller;
+use crate::command::{self, Events, Prepared, Request};
+use crate::output::redirect::Event;
 use crate::output::with_causes;
 
 /// A longer checkpoint continues after the response, and the health reports its result.
 const CHECKPOINT_WAIT: Duration = Duration::from_secs(20);
-/// Long enough for a drain to find that its host does not exist.
+/// A drain that fails within this time fails its request.
 const DRAIN_WAIT: Duration = Duration::from_secs(2);
 
 /// The part of the API that needs the control plane.
 pub struct ControlPlane {
     pub queue: Queue,
     database: Database,
-    stopped: watch::Receiver<bool>,
     /// The latest drain of each host that this process has started.
     drains: Mutex<BTreeMap<String, Drain>>,
 }
 
 impl ControlPlane {
-    pub fn new(database: Database, queue: Queue, stopped: watch::Receiver<bool>) -> Arc<ControlPlane> {
-        Arc::new(ControlPlane { queue, database, stopped, drains: Mutex::default() })
+    pub fn new(database: Database, queue: Queue) -> Arc<ControlPlane> {
+        Arc::new(ControlPlane { queue, database, drains: Mutex::default() })
     }
 
     fn update_drain(&self, host: &str, change: impl FnOnce(&mut Drain)) {
         change(self.drains.lock().entry(host.to_owned()).or_default());
     }
 
-    async fn drain(self: Arc<Self>, host: String, options: DrainOptions) -> Result<()> {
-        let mut stopped = self.stopped.clone();
-        let mut progress =
-            |event: DrainEvent| self.update_drain(&host, |drain| drain.last_event = Some(event.to_string()));
-        let outcome: Result<DrainReport> = tokio::select! {
-            outcome = drain_host(&self.database, &self.queue, &host, &options, &mut progress) => outcome,
-            _ = stopped.wait_for(|stop| *stop) => Err(Error::Conflict("The node is stopping.".into())),
+    /// Records the progress and the result of a host's `kodiak host drain`.
+    async fn follow_drain(self: Arc<Self>, host: String, mut events: Events) -> Result<()> {
+        let outcome = loop {
+            match events.next().await {
+                Some(Event::Note { text }) => self.update_drain(&host, |drain| drain.last_event = Some(text)),
+                Some(Event::Result { value, .. }) => {
+                    break serde_json::from_value::<DrainResult>(value).map_err(|error| error.to_string());
+                }
+                Some(Event::Error { message }) => break Err(message),
+                Some(_) => {}
+                None => break Err("The node is stopping.".to_owned()),
+            }
         };
 
-        if let Err(Error::NotFound { .. }) = &outcome
-            && self.drains.lock().get(&host).is_some_and(|drain| drain.last_event.is_none())
-        {
-            self.drains.lock().remove(&host);
-            return outcome.map(drop);
-        }
         self.update_drain(&host, |drain| {
             drain.is_running = false;
             match &outcome {
-                Ok(report) => {
-                    drain.moved = report.moved.len() as u64;
+                Ok(result) => {
+                    drain.moved = result.moved.len() as u64;
                     drain.remaining =
-                        report.remaining.iter().map(|it| (it.name.clone(), it.reason.clone())).collect();
+                        result.remaining.iter().map(|it| (it.name.clone(), it.reason.clone())).collect();
                 }
-                Err(error) => drain.error = Some(error.to_string()),
+                Err(message) => drain.error = Some(message.clone()),
             }
         });
-        outcome.map(drop)
+        outcome.map(drop).map_err(Error::Conflict)
     }
+}
+
+/// The part of a [`kodiak_compute::DrainReport`] that the dashboard shows.
+#[derive(Deserialize)]
+struct DrainResult {
+    moved: Vec<String>,
+    remaining: Vec<RemainingServer>,
+}
+
+#[derive(Deserialize)]
+struct RemainingServer {
+    name: String,
+    reason: String,
 }
 
 /// Path parameters are read by name, because the dashboard's route to this API adds one of its own.
@@ -133,6 +148,7 @@ pub struct DrainRequest {
 
 pub async fn start_drain(
     State(admin): State<Arc<Admin>>,
+    cx: Context,
     Path(Host { name: host }): Path<Host>,
     Body(DrainRequest { cold }): Body<DrainRequest>,
 ) -> Result<StatusCode> {
@@ -140,6 +156,15 @@ pub async fn start_drain(
         return Err(Error::Conflict("This node has no compute service.".into()));
     }
     let control_plane = admin.control_plane()?.clone();
+    let hosts = Hosts::new(control_plane.database.clone());
+    let known = hosts.list_all().await?;
+    if !known.iter().any(|it| it.name == host && it.state != HostStatus::Invited) {
+        return Err(Error::not_found("host", &host));
+    }
+
+    // The command line omits a flag that is off. Only an equal request follows a running drain instead of starting another.
+    let request = Request::new::<command::host::Drain>(json!({ "name": host, "cold": cold.then_some(true) }));
+    let prepared = Prepared::new(request).map_err(|error| Error::Invalid(with_causes(&error)))?;
     {
         let mut drains = control_plane.drains.lock();
         let drain = drains.entry(host.clone()).or_default();
@@ -150,7 +175,8 @@ pub async fn start_drain(
         drain.is_running = true;
     }
 
-    let draining = tokio::spawn(control_plane.drain(host, DrainOptions { cold, ..DrainOptions::default() }));
+    let events = admin.running.commands.start(prepared, caller(&cx));
+    let draining = tokio::spawn(control_plane.follow_drain(host, events));
     if let Ok(ended) = timeout(DRAIN_WAIT, draining).await {
         ended.map_err(Error::internal)??;
     }

@@ -54,16 +54,17 @@ fn prepare(
     Prepared::new(Request { name, parameters }).map_err(|error| Error::Invalid(with_causes(&error)))
 }
 
-fn start(admin: &Admin, cx: &Context, command: Prepared) -> impl IntoResponse + use<> {
+pub(super) fn caller(cx: &Context) -> Caller {
     // Only the audit trail uses the address, and its entry has the browser's.
     let mut address = IpAddr::from(Ipv4Addr::LOCALHOST);
-    audit::amend(|entry| {
-        address = entry.address.parse().unwrap_or(address);
-        entry.resource = command.describe();
-    });
+    audit::amend(|entry| address = entry.address.parse().unwrap_or(address));
 
-    let caller = Caller { user: cx.asker().user.name.clone(), address: Some(address), admin_key: None };
-    let lines = event_lines(admin.running.commands.start(command, caller)).map(Ok::<_, Error>);
+    Caller { user: cx.asker().user.name.clone(), address: Some(address), admin_key: None }
+}
+
+fn start(admin: &Admin, cx: &Context, command: Prepared) -> impl IntoResponse + use<> {
+    audit::amend(|entry| entry.resource = command.describe());
+    let lines = event_lines(admin.running.commands.start(command, caller(cx))).map(Ok::<_, Error>);
     ([(CONTENT_TYPE, EVENTS)], axum::body::Body::from_stream(lines))
 }
 

@@ -52,11 +52,7 @@ struct Admin {
 pub fn start(running: &Arc<RunningNode>, wiring: &mut Wiring<'_>) -> anyhow::Result<Router> {
     let capacity = Capacity::open(wiring.settings);
     wiring.tasks.spawn(capacity.clone().record(running.clone(), wiring.stopped.clone()));
-    let control_plane = ControlPlane::new(
-        wiring.control.database.clone(),
-        wiring.control.queue.clone(),
-        wiring.stopped.clone(),
-    );
+    let control_plane = ControlPlane::new(wiring.control.database.clone(), wiring.control.queue.clone());
     let admin = Admin {
         settings: wiring.settings.clone(),
         running: running.clone(),
