@@ -1,11 +1,12 @@
 //! Remembers the commands that have failed unseen, and those that a restart has interrupted.
 //!
 //! A command that changes the cloud is saved before it starts, and dropped when it ends. One that is still in the file at
-//! the next start was interrupted. Errors of the file are only logged, because an operator needs commands most when a
-//! disk is full.
+//! the next start was interrupted. An error of the file becomes a finding but blocks no command, because an operator needs
+//! commands most when a disk is full.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Result;
@@ -24,6 +25,8 @@ pub(super) const FILE: &str = "commands.json";
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// These lead to a stop of their node, so they are never saved.
 const STOP_THEIR_NODE: [&str; 3] = [Restart::NAME, Shutdown::NAME, BeforeReboot::NAME];
+/// The command of a record that stands for those of an unreadable file.
+const UNKNOWN: &str = "unknown";
 
 /// A command that is running or has failed. It holds no secret.
 #[derive(Clone, Serialize, Deserialize)]
@@ -40,9 +43,19 @@ pub(super) struct Record {
 
 #[derive(Clone, Serialize, Deserialize)]
 struct Failure {
-    /// Completes a sentence that begins with the command.
+    /// Completes a sentence that begins with the command, or with the file.
     what: String,
     at: SystemTime,
+}
+
+impl Failure {
+    fn now(what: String) -> Failure {
+        Failure { what, at: SystemTime::now() }
+    }
+
+    fn has_expired(&self) -> bool {
+        self.at.elapsed().is_ok_and(|age| age >= LIFETIME)
+    }
 }
 
 impl Record {
@@ -61,8 +74,28 @@ impl Record {
         }
     }
 
+    /// Replaces the records of an unreadable file, so that their loss is kept and dismissed like any failure.
+    fn unknown(error: &anyhow::Error) -> Record {
+        Record {
+            id: 1,
+            request: Request { name: UNKNOWN.to_owned(), parameters: Map::new() },
+            description: String::new(),
+            is_masked: false,
+            moves_data: false,
+            failure: Some(Failure::now(format!("could not be read ({error:#})"))),
+        }
+    }
+
     fn has_expired(&self) -> bool {
-        self.failure.as_ref().is_some_and(|failure| failure.at.elapsed().is_ok_and(|age| age >= LIFETIME))
+        self.failure.as_ref().is_some_and(Failure::has_expired)
+    }
+}
+
+fn read(file: &Path) -> Result<Vec<Record>> {
+    match fs::read(file) {
+        Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -71,17 +104,16 @@ pub(super) struct Failures {
     records: Mutex<Vec<Record>>,
     /// Orders the writes, so that `kodiak status` need not wait for the disk.
     saving: Mutex<()>,
+    /// Set while the last write has failed.
+    unsaved: Mutex<Option<Failure>>,
 }
 
 impl Failures {
     pub fn load(file: PathBuf) -> Failures {
-        let mut records: Vec<Record> = match fs::read(&file) {
-            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
-                tracing::warn!(file = %file.display(), %error, "ignoring a damaged list of failed commands");
-                Vec::new()
-            }),
-            Err(_) => Vec::new(),
-        };
+        let mut records = read(&file).unwrap_or_else(|error| {
+            tracing::warn!(file = %file.display(), "failed to read the list of commands: {error:#}");
+            vec![Record::unknown(&error)]
+        });
 
         let now = SystemTime::now();
         for record in &mut records {
@@ -91,7 +123,12 @@ impl Failures {
             failure.at = failure.at.min(now);
         }
 
-        let failures = Failures { file, records: Mutex::new(records), saving: Mutex::default() };
+        let failures = Failures {
+            file,
+            records: Mutex::new(records),
+            saving: Mutex::default(),
+            unsaved: Mutex::default(),
+        };
         failures.update(|_| {});
         failures
     }
@@ -123,7 +160,7 @@ impl Failures {
     pub fn fail(&self, record: &Record, problem: &str) {
         // An error can quote a secret argument.
         let problem = if record.is_masked { "see the node's log" } else { problem };
-        let failure = Failure { what: format!("has failed ({problem})"), at: SystemTime::now() };
+        let failure = Failure::now(format!("has failed ({problem})"));
         self.update(|records| {
             records.retain(|it| it.id != record.id);
             records.push(Record { failure: Some(failure), ..record.clone() });
@@ -137,14 +174,36 @@ impl Failures {
 
     /// `node_option` follows the ID in `kodiak admin cancel`.
     pub fn findings(&self, node_option: &str) -> Vec<Finding> {
+        let file = self.file.display();
         let finding = |record: &Record| {
             let Record { id, description, failure, .. } = record;
             let what = &failure.as_ref()?.what;
-            Some(Code::COMMAND_FAILED.finding(format!(
-                "`kodiak {description}` {what}. Run it again, or dismiss this with `kodiak admin cancel {id}{node_option}`"
-            )))
+            let problem = if record.request.name == UNKNOWN {
+                format!(
+                    "{file} {what}, so an interrupted command may be unreported. Check your last changes, and"
+                )
+            } else {
+                format!("`kodiak {description}` {what}. Run it again, or")
+            };
+            let message = format!("{problem} dismiss this with `kodiak admin cancel {id}{node_option}`");
+            Some(Code::COMMAND_FAILED.finding(message))
         };
-        self.records.lock().iter().filter(|record| !record.has_expired()).filter_map(finding).collect()
+
+        let mut findings: Vec<Finding> =
+            self.records.lock().iter().filter(|record| !record.has_expired()).filter_map(finding).collect();
+        findings.extend(self.save_problem().map(|problem| Code::NODE_PROBLEM.finding(problem)));
+        findings
+    }
+
+    /// Describes the last write, if it has failed.
+    pub fn save_problem(&self) -> Option<String> {
+        let failure = self.unsaved.lock().clone().filter(|failure| !failure.has_expired())?;
+        Some(format!(
+            "{} {}. After a restart, `kodiak status` can miss an interrupted or failed command. Check the disk's \
+             free space and the directory's permissions",
+            self.file.display(),
+            failure.what
+        ))
     }
 
     /// Blocks until the change is on disk.
@@ -157,9 +216,11 @@ impl Failures {
         drop(records);
 
         lasting.retain(|record| !STOP_THEIR_NODE.contains(&record.request.name.as_str()));
-        if let Err(error) = self.save(&lasting) {
+        let failure = self.save(&lasting).err().map(|error| {
             tracing::warn!(file = %self.file.display(), "failed to save the list of commands: {error:#}");
-        }
+            Failure::now(format!("could not be written ({})", error.root_cause()))
+        });
+        *self.unsaved.lock() = failure;
         result
     }
 
@@ -227,17 +288,41 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_or_written_blocks_nothing() {
+    fn a_damaged_file_is_reported_until_it_is_dismissed() {
         let folder = tempfile::tempdir().unwrap();
-        let damaged = folder.path().join(FILE);
-        fs::write(&damaged, "[{").unwrap();
+        let file = folder.path().join(FILE);
+        fs::write(&file, "[{").unwrap();
+        assert_eq!(Failures::load(file.clone()).findings("").len(), 1);
 
-        for file in [damaged, folder.path().join("missing").join(FILE)] {
-            let failures = Failures::load(file);
-            failures.fail(&record(1, "cluster undo", json!({})), "no space");
-            assert_eq!(failures.findings("").len(), 1);
-            assert!(failures.forget(1));
-            assert!(failures.findings("").is_empty());
-        }
+        let failures = Failures::load(file.clone());
+        let undo = record(failures.last_id() + 1, "cluster undo", json!({}));
+        failures.begin(&undo);
+        failures.succeed(&undo);
+        let findings = failures.findings("");
+        assert_eq!(findings.len(), 1);
+        assert!(findings[0].message.contains("commands.json could not be read"));
+        assert!(findings[0].message.contains("`kodiak admin cancel 1`"));
+
+        assert!(failures.forget(1));
+        assert!(failures.findings("").is_empty());
+        assert!(!file.exists());
+    }
+
+    #[test]
+    fn an_unwritable_file_is_reported_until_a_write_succeeds() {
+        let folder = tempfile::tempdir().unwrap();
+        let missing = folder.path().join("missing");
+        let failures = Failures::load(missing.join(FILE));
+        assert!(failures.findings("").is_empty());
+
+        let undo = record(1, "cluster undo", json!({}));
+        failures.begin(&undo);
+        assert!(failures.findings("")[0].message.contains("commands.json could not be written"));
+        failures.fail(&undo, "no space");
+        assert_eq!(failures.findings("").len(), 2);
+
+        fs::create_dir(&missing).unwrap();
+        failures.begin(&Record { id: 2, ..undo });
+        assert!(failures.findings("").is_empty());
     }
 }

@@ -295,6 +295,13 @@ impl Runner {
             complain(format_args!("This is node {}. Choose another with --node.", self.node));
         }
 
+        // The finding is only in memory, so it would not outlast the restart that it warns of.
+        if job.effect.changes_cloud()
+            && let Some(problem) = self.failures.save_problem()
+        {
+            complain(format_args!("Warning: {problem}."));
+        }
+
         for other in superseded {
             complain(format_args!("Stopped `kodiak {}`, which was still running.", other.description));
             // It would otherwise request its own change once more, after this one.
