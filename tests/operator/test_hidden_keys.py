@@ -68,19 +68,6 @@ def test_a_scan_imports_every_version_of_the_keys_that_minio_hides(near, far, ve
     assert near.contents() == expected
 
 
-def test_a_finish_without_a_scan_fails_and_leaves_the_import_open(near, far):
-    far.create()
-    for key in "a/b", "a":
-        far.put(key)
-    near.run("import start far")
-
-    assert "--no-scan" in near.fails("import finish --all")
-    assert near.report()["state"] == "copied"
-
-    near.run(scan(far, "drive"))
-    assert_finishes_with(near, far, {key: [far.describe(key)] for key in ("a", "a/b")})
-
-
 def test_a_finish_without_a_scan_says_so_until_a_later_scan_finds_nothing_missing(near, far):
     def states(run):
         return [line.split(": ")[1] for line in run("import status").splitlines() if " from far/" in line]
@@ -97,11 +84,10 @@ def test_a_finish_without_a_scan_says_so_until_a_later_scan_finds_nothing_missin
     near.get("a/read", Bucket="whole")
     near.run("import start far")
 
-    done = near.node.cli("import", "finish", "--all", "--no-scan")
+    done = near.node.cli("import", "finish", "--all")
     assert "Not checked in data, whole:" in done.stderr and "Keep the source running" in done.stdout
     partly = "finished for the listed keys only"
     assert states(near.run) == [partly, "finished", partly]
-    assert "may lack keys" in near.fails("import finish --all")
 
     output = near.fails(scan(far, "drive"))
     assert 'data: "a/b": ' in output and "the import has finished" in output and "1 of 2 hidden keys" in output
@@ -167,7 +153,7 @@ def test_a_scan_takes_back_a_finish_and_a_second_import_gets_the_missing_keys(ne
     if scanned:
         near.run(scan(far, "drive"))
     far.put("a/c")
-    near.run("import finish data" if scanned else "import finish data --no-scan")
+    near.run("import finish data")
     assert '"a/c": ' in near.fails(scan(far, "drive"))
     output = near.fails("import finish --all")
     assert "missing in data" in output and ": finished\n" not in output
@@ -212,7 +198,7 @@ def test_a_deleted_key_or_a_finished_bucket_does_not_hold_up_the_rest_of_a_scan(
             far.put(key, Bucket=bucket)
     near.run("import start far")
     for bucket in "absent", "closed":
-        near.run(f"import finish {bucket} --no-scan")
+        near.run(f"import finish {bucket}")
     shutil.rmtree(far.folder / "drive/absent")
     near.s3.delete_object(**B, Key="a/b")
 

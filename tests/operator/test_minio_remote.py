@@ -27,7 +27,7 @@ def start_slowly(near, far):
 
 def finish(near):
     near.run("import start far/data --rate 1GiB")
-    near.run("import finish data --no-scan")
+    near.run("import finish data")
 
 
 @pytest.mark.parametrize("versioned", [False, True])

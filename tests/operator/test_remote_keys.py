@@ -23,7 +23,7 @@ def test_the_key_for_an_import_reads_everything_and_writes_nothing(near, far):
     keys = far.user("reader", documented_policy("The key for an import"))
 
     near.connect(far, keys, read_only=True).run("import start far")
-    near.run("import finish --all --no-scan")
+    near.run("import finish --all")
 
     assert near.contents() == far.contents()
     assert status_of(far.client(keys).put_object, **B, Key="new") == 403

@@ -48,9 +48,9 @@ def test_an_import_from_minio_equals_the_model(new_node, minio, versioned, nodes
     def finish():
         print("seed", SEED, "after the kills:", first.node.cli("import", "status", check=False).stdout)
         first.run("import start far/data")
-        first.run("import finish data --no-scan --detach")
+        first.run("import finish data --detach")
         first.kill()
-        first.start().run("import finish data --no-scan")
+        first.start().run("import finish data")
 
     client.run_with_kills([minio, *sites], progress, finish)
     assert minio.versions() == before
@@ -70,7 +70,7 @@ def test_minios_settings_and_null_versions_arrive(new_node, minio):
     minio.s3.put_bucket_policy(**B, Policy=json.dumps({"Version": "2012-10-17", "Statement": [public]}))
     minio.s3.put_bucket_lifecycle_configuration(**B, LifecycleConfiguration={"Rules": [expiry]})
     site = Site.standalone(new_node()).connect(minio)
-    for command in "start far --dry-run", "start far", "finish --all --no-scan":
+    for command in "start far --dry-run", "start far", "finish --all":
         site.run(f"import {command}")
     assert site.contents() == minio.contents()
     assert site.get("Enabled", VersionId="null") == b"1"

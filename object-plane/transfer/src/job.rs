@@ -50,8 +50,6 @@ pub(super) struct State {
     pub(super) needs_deep: bool,
     /// Set once a scan of the source's drives has begun.
     pub(super) scans: Option<Scans>,
-    /// Whether the last request to finish accepts that no scan has begun.
-    pub(super) skips_scan: bool,
     /// Set before the bucket's setting is removed.
     pub(super) is_finished: bool,
 

@@ -28,7 +28,7 @@ use kodiak_store::store::transfer::not_running;
 use kodiak_store::store::{Store, StoreError};
 
 use import::Importer;
-pub use import::{Drive, FinishRequest, Import, ImportRequest, Unlisted, UnlistedVersion};
+pub use import::{Drive, Import, ImportRequest, Unlisted, UnlistedVersion};
 pub use remote::{Address, Attached, Content, RemoteBucket, RemotePage, RemoteQuery, Remotes, TransferError};
 pub use replication::{Approval, Link, Loss, Peer, Replication, Rule, Rules, identity, is_identity};
 pub(crate) use report::Report;

@@ -28,9 +28,6 @@ pub struct Finish {
     /// Also read every version on both sides, and compare the bytes.
     #[arg(long, conflicts_with = "force")]
     deep: bool,
-    /// Finish an import from MinIO without a scan of its drives. Keys that MinIO does not list can be lost.
-    #[arg(long, conflicts_with = "force")]
-    no_scan: bool,
     /// Do not wait for the verification.
     #[arg(long, short)]
     detach: bool,
@@ -38,8 +35,7 @@ pub struct Finish {
     client: Client,
 }
 
-pub(super) fn run(arguments: Finish) -> Result<()> {
-    let Finish { bucket, all, force, leave_behind, deep, no_scan, detach, client } = arguments;
+pub(super) fn run(Finish { bucket, all, force, leave_behind, deep, detach, client }: Finish) -> Result<()> {
     let mut reports = client.reports(Kind::Import, bucket.as_deref())?;
     if reports.is_empty() {
         // Not an error: a finished import is reported for only a day, and a script may repeat the command.
@@ -51,9 +47,6 @@ pub(super) fn run(arguments: Finish) -> Result<()> {
         let mut request = json!({ "account": report.account, "bucket": report.bucket, "force": force });
         if deep {
             request["deep"] = json!(true);
-        }
-        if no_scan {
-            request["no_scan"] = json!(true);
         }
         *report = client.call("finish", request)?;
     }
@@ -71,12 +64,6 @@ pub(super) fn run(arguments: Finish) -> Result<()> {
     }
     let is_finished = reports.iter().all(|report| report.state == State::Finished);
     ensure!(is_finished, "the verification was interrupted. Run this command again");
-    // An earlier command, the dashboard or an older node may have ended the import without a scan.
-    ensure!(
-        force || no_scan || !reports.iter().any(Report::may_hide_keys),
-        "the buckets that were not checked may lack keys. Keep the source, and run `kodiak import scan` to check \
-         them. To give up such keys, add --no-scan"
-    );
     if deep { reports.iter().try_for_each(Report::require_deep) } else { Ok(()) }
 }
 

@@ -65,17 +65,6 @@ pub struct ImportRequest {
     pub is_of_all: bool,
 }
 
-#[derive(Default)]
-#[non_exhaustive]
-pub struct FinishRequest {
-    /// End the import now, without a verification.
-    pub force: bool,
-    /// Read every version on both sides.
-    pub deep: bool,
-    /// Accept a MinIO whose drives no scan has searched for hidden keys.
-    pub skips_scan: bool,
-}
-
 impl State {
     pub(super) fn is_verified(&self) -> bool {
         self.verification.as_ref().is_some_and(|pass| pass.done && pass.problem_count == 0)
@@ -197,9 +186,9 @@ impl Transfers {
     pub async fn finish_import(
         &self,
         bucket: &Directory,
-        request: FinishRequest,
+        force: bool,
+        deep: bool,
     ) -> Result<Report, StoreError> {
-        let FinishRequest { force, deep, skips_scan } = request;
         let import = self.store.setting::<Import>(bucket)?.ok_or_else(|| not_importing(bucket))?;
         let (job, now) = (Job::of(&self.store, bucket, &import.job), self.store.clock().now().micros());
         if force {
@@ -207,7 +196,6 @@ impl Transfers {
             return job.report().await;
         }
         let schedule = |state: &mut State| {
-            state.skips_scan = skips_scan;
             if state.due_verification().is_some_and(|pass| pass.deep || !deep) {
                 return;
             }

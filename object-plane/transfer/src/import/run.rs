@@ -91,7 +91,7 @@ async fn step(job: &Job, importer: &Importer, slots: &Arc<Slots>) -> Result<()> 
         // A verification that is only queued must not interrupt the copy.
         let verification = state.verification.as_ref().filter(|_| state.due_pass().is_none());
         let copy = state.pass.as_ref().map(|pass| pass.number);
-        (state.rate, state.ignore_checksum, copy, verification.map(|pass| (pass.since, state.skips_scan)))
+        (state.rate, state.ignore_checksum, copy, verification.map(|pass| pass.since))
     };
     job.while_unchanged(&state, command, async { work.await.map(drop) }).await
 }
@@ -137,13 +137,13 @@ impl Worker {
         }
 
         pass.may_hide_keys = pass.versions > 0 && self.importer.source()?.hides_keys().await?;
-        // The import stays open, because a scan cannot add keys to a finished one.
+        // Without any scan the import ends, as in release 0.3.0, and its report says what was not checked.
         if pass.may_hide_keys
             && stages.contains(&Stage::Verify)
-            && let Some(problem) = self.state.scan_problem(pass.keys)
+            && let Some(gap) = self.state.scans.as_ref().and_then(|scans| scans.gap(pass.keys))
         {
             pass.problem_count += 1;
-            pass.problems.push(Problem::new("", &format!("Not checked: {problem}.")));
+            pass.problems.push(Problem::new("", &format!("Not checked: {gap}. Run `kodiak import scan`.")));
         }
         job.save(&Pass { done: true, ..pass }).await
     }

@@ -17,8 +17,6 @@ use crate::remote::Result;
 
 const MAX_POOL_DRIVES: usize = 1 << 16;
 const MAX_NAMED: usize = 16;
-const NO_SCAN: &str = "MinIO does not list a/b while any version of a exists. Run `kodiak import scan` to find \
-                       such keys, or `kodiak import finish --no-scan` to give them up";
 
 /// A drive on which the scan of a bucket is complete.
 #[derive(Deserialize)]
@@ -82,7 +80,7 @@ impl Scans {
     }
 
     /// What is still missing, given the number of keys that the source lists.
-    fn gap(&self, listed: u64) -> Option<String> {
+    pub(super) fn gap(&self, listed: u64) -> Option<String> {
         if self.pools.is_empty() {
             return Some("no drive has been scanned completely".into());
         }
@@ -110,15 +108,6 @@ impl State {
     /// `None` also if no scan has begun.
     pub(crate) fn scan_gap(&self) -> Option<String> {
         self.scans.as_ref()?.gap(self.verification.as_ref().map_or(0, |pass| pass.keys))
-    }
-
-    /// Why an import from a source that hides keys cannot end yet, and what to do. The source lists `listed` keys.
-    pub(super) fn scan_problem(&self, listed: u64) -> Option<String> {
-        match &self.scans {
-            Some(scans) => scans.gap(listed).map(|gap| format!("{gap}. Run `kodiak import scan`")),
-            None if self.skips_scan => None,
-            None => Some(NO_SCAN.to_owned()),
-        }
     }
 
     /// The import can lack hidden keys that were written after this time, in microseconds since 1970.
@@ -181,23 +170,5 @@ impl Transfers {
         let mut state = State::default();
         add(&mut state);
         Ok(state.scan_gap())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_finish_needs_a_scan_unless_the_operator_skips_it() {
-        let mut state = State::default();
-        assert!(state.scan_problem(1).unwrap().contains("--no-scan"));
-
-        state.skips_scan = true;
-        assert_eq!(state.scan_problem(1), None);
-
-        // A scan that has begun may have found keys that it could not import.
-        state.scans = Some(Scans::default());
-        assert!(state.scan_problem(1).unwrap().starts_with("no drive has been scanned"));
     }
 }

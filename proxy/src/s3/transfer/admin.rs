@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::Method;
 use kodiak_listener::audit;
 use kodiak_storage_api::Directory;
-use kodiak_transfer::{Approval, FinishRequest, Loss, Replication};
+use kodiak_transfer::{Approval, Loss, Replication};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -57,8 +57,6 @@ struct BucketRequest {
     repair: bool,
     #[serde(default)]
     deep: bool,
-    #[serde(default)]
-    no_scan: bool,
 }
 
 #[derive(Deserialize)]
@@ -206,12 +204,7 @@ impl S3Front {
         audit::detail("repair", if request.repair { "true" } else { "" });
         match (action, request.force, request.repair) {
             ("finish", force, false) => {
-                audit::detail("no_scan", if request.no_scan { "true" } else { "" });
-                let mut finish = FinishRequest::default();
-                finish.force = force;
-                finish.deep = request.deep;
-                finish.skips_scan = request.no_scan;
-                respond(self.transfers.finish_import(&bucket, finish).await?)
+                respond(self.transfers.finish_import(&bucket, force, request.deep).await?)
             }
             ("verify", false, repair) => {
                 respond(self.transfers.verify_replication(&bucket, repair, request.deep).await?)
