@@ -74,7 +74,7 @@ impl Authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
         params.serial_number = Some(serial());
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.self_signed(&key)?;
         Ok(Authority {
             pem: certificate.pem(),
@@ -190,7 +190,7 @@ impl NodeKey {
     /// # Errors
     /// When the system gives no randomness.
     pub fn create() -> Result<NodeKey, CertificateError> {
-        Ok(NodeKey(KeyPair::generate()?))
+        Ok(NodeKey(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?))
     }
 
     /// Reads one.
@@ -286,6 +286,12 @@ mod tests {
 
     fn now() -> OffsetDateTime {
         OffsetDateTime::from_unix_timestamp(1_800_000_000).unwrap()
+    }
+
+    /// A burst of transfers opens many connections, and other curves make each handshake many times slower.
+    #[test]
+    fn node_keys_use_p256() {
+        assert_eq!(NodeKey::create().unwrap().0.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub async fn root(compute: &Compute, project: &str) -> Result<String> {
 
 /// A new client certificate for a user of the project.
 pub async fn issue(compute: &Compute, project: &str, user: &str) -> Result<Credentials> {
-    let key = KeyPair::generate().map_err(Error::internal)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Error::internal)?;
     let request = subject(project, user, USER_DAYS).serialize_request(&key).and_then(|request| request.pem());
     let certificate = sign(compute, project, Some(request.map_err(Error::internal)?)).await?;
     Ok(Credentials { certificate, private_key: key.serialize_pem() })
@@ -50,7 +50,7 @@ pub async fn issue(compute: &Compute, project: &str, user: &str) -> Result<Crede
 
 /// A self-signed certificate for a key pair of type `x509`.
 pub fn self_signed(user: &str) -> Result<Credentials> {
-    let key = KeyPair::generate().map_err(Error::internal)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Error::internal)?;
     let certificate = subject("Kodiak", user, AUTHORITY_DAYS).self_signed(&key).map_err(Error::internal)?;
     Ok(Credentials { certificate: certificate.pem(), private_key: key.serialize_pem() })
 }
@@ -80,7 +80,7 @@ async fn authority(compute: &Compute, project: &str) -> Result<Authority> {
     if let Some(authority) = Authority::get(&mut db, project).await? {
         return Ok(authority);
     }
-    let key = KeyPair::generate().map_err(Error::internal)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Error::internal)?;
     let mut params = subject(project, "Kodiak project authority", AUTHORITY_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];

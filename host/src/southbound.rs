@@ -143,7 +143,10 @@ pub(crate) fn create_authority(folder: &Folder) -> Result<()> {
     if folder.join(AUTHORITY_FILE).exists() {
         return Ok(());
     }
-    let (key, server_key) = (KeyPair::generate().map_err(failed)?, KeyPair::generate().map_err(failed)?);
+    let (key, server_key) = (
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?,
+    );
     let authority = authority_parameters().self_signed(&key).map_err(failed)?;
     folder.replace(AUTHORITY_KEY_FILE, &key.serialize_pem())?;
     let server = named(SERVER_NAME, CertificateParams::new([SERVER_NAME.to_owned()]).map_err(failed)?);
@@ -158,7 +161,7 @@ fn issue(folder: &Folder, host: &str) -> Result<Credentials> {
     let authority_key =
         KeyPair::from_pem(&folder.read(AUTHORITY_KEY_FILE)?.unwrap_or_default()).map_err(failed)?;
     let issuer = Issuer::new(authority_parameters(), authority_key);
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = named(host, CertificateParams::default()).signed_by(&key, &issuer).map_err(failed)?;
     Ok(Credentials {
         authorities: certificates(&folder.join(AUTHORITY_FILE))?,

@@ -161,11 +161,11 @@ fn cpu_time() -> Duration {
 fn configs() -> anyhow::Result<(ClientConfig, ServerConfig)> {
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut roots = RootCertStore::empty();
     roots.add(authority.self_signed(&key)?.der().clone())?;
     let (roots, issuer) = (Arc::new(roots), Issuer::new(authority, key));
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let certificate = CertificateParams::new(vec![host_name("n1", CLUSTER)])?.signed_by(&key, &issuer)?;
     let chain = vec![certificate.der().clone()];
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));

@@ -64,7 +64,7 @@ impl Authority {
         let mut params = params("Kodiak hosts", Timestamp::now(), AUTHORITY_LIFE)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::DigitalSignature];
-        let key = KeyPair::generate().map_err(Error::internal)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Error::internal)?;
         let pem = params.self_signed(&key).map_err(Error::internal)?.pem();
         Ok(Authority { pem, issuer: Issuer::new(params, key) })
     }
@@ -111,7 +111,7 @@ impl Authority {
 
     /// A new key and its certificate in one PEM text, for use in this process.
     pub fn issue(&self, kind: Kind, name: &str) -> Result<String> {
-        let key = KeyPair::generate().map_err(Error::internal)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Error::internal)?;
         Ok(self.sign(kind, name, &key, Timestamp::now())? + &key.serialize_pem())
     }
 }

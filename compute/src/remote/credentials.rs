@@ -91,7 +91,7 @@ impl Folder {
         if let Some(key) = self.read(JOINING_KEY).ok().and_then(|pem| KeyPair::from_pem(&pem).ok()) {
             return Ok(key);
         }
-        let key = KeyPair::generate().map_err(Error::internal)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Error::internal)?;
         self.write(JOINING_KEY, key.serialize_pem().as_bytes()).map(|()| key)
     }
 }

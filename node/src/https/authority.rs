@@ -182,7 +182,7 @@ fn read_key(file: &Path) -> Result<KeyPair> {
 
 fn read_or_create_key(file: &Path) -> Result<KeyPair> {
     if !file.try_exists()? {
-        write(file, &KeyPair::generate()?.serialize_pem())?;
+        write(file, &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem())?;
     }
     read_key(file)
 }

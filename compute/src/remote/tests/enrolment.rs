@@ -117,7 +117,10 @@ async fn a_host_cannot_act_under_the_name_of_another() {
             "revoked",
         );
 
-        let request = Renew { signing_request: signing_request(&KeyPair::generate().unwrap()).unwrap() };
+        let request = Renew {
+            signing_request: signing_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap(),
+        };
         assert_fails(first.call::<_, Renewed>(protocol::RENEW, &request).await, 403, "its own key");
 
         let connection = first.clone().connect().await.unwrap();
