@@ -354,7 +354,9 @@ impl Upload {
     async fn send_block(&mut self) -> Result<(), StoreError> {
         let Some(partial) = self.partial.take() else { return Ok(()) };
         let (digest, data) = Box::pin(partial.finish()).await?.freeze();
+        let gathered = Instant::now();
         self.blocks.drain(BLOCKS_AT_ONCE - 1).await?;
+        let held_up = gathered.elapsed();
         if self.blocks.begun == 0 && !self.blocks.data.is_urgent() {
             let allowed = Box::pin(self.blocks.store.require_space_for_record(&self.path, self.policy));
             // Without this block the upload must not be finished.
@@ -367,7 +369,7 @@ impl Upload {
             return Err(StoreError::Unavailable("the upload already failed".into()));
         };
         let md5 = match chain.stream().await {
-            Ok(md5) => md5,
+            Ok(md5) => md5.with_slack(held_up),
             Err(broken) => return Err(self.blocks.drain(0).await.err().unwrap_or(broken)),
         };
         let (hashed, next) = oneshot::channel();

@@ -8,6 +8,7 @@ mod avx2;
 mod lanes;
 
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -23,6 +24,8 @@ use lanes::{LANES, State};
 const AT_ONCE: usize = 64 * 1024;
 /// Bytes of each stream between looks for more streams: whole blocks, a fifth of a millisecond.
 const STRIDE: usize = 128 * 1024;
+/// The longest time for which a block waits for others to share the lanes with.
+const MAX_SLACK: Duration = Duration::from_millis(50);
 
 /// MD5 of pieces that are in memory.
 pub(super) async fn md5(pieces: Vec<Bytes>, length: usize) -> Result<([u8; 16], Vec<Bytes>), StoreError> {
@@ -46,16 +49,40 @@ pub(super) struct Md5Stream {
     tail: Bytes,
     /// Nobody wants to know it: nothing is hashed.
     off: bool,
+    /// See [`Md5Stream::with_slack`].
+    slack: Duration,
+    /// Shared by the streams that use the hashing threads, which it counts.
+    company: Option<Arc<()>>,
 }
 
 impl Md5Stream {
     pub(super) fn new() -> Md5Stream {
-        Md5Stream { state: STATE_INIT, length: 0, tail: Bytes::new(), off: false }
+        Md5Stream {
+            state: STATE_INIT,
+            length: 0,
+            tail: Bytes::new(),
+            off: false,
+            slack: Duration::ZERO,
+            company: None,
+        }
     }
 
     /// One that comes to nothing, for free.
     pub(super) fn off() -> Md5Stream {
         Md5Stream { off: true, ..Md5Stream::new() }
+    }
+
+    /// Lets the next block wait this long for those of other uploads, because its upload waits for the disks anyway.
+    ///
+    /// A block that is hashed alone takes several times the CPU time of one that shares the lanes.
+    pub(super) fn with_slack(self, slack: Duration) -> Md5Stream {
+        // Blocks leave the disks in groups, so only the first of a group is seen to wait.
+        Md5Stream { slack: slack.max(self.slack * 3 / 4).min(MAX_SLACK), ..self }
+    }
+
+    /// The number of uploads that use the hashing threads.
+    fn uploads(&self) -> usize {
+        self.company.as_ref().map_or(0, |company| Arc::strong_count(company) - 1)
     }
 
     /// Whether it is.
@@ -144,6 +171,7 @@ pub(super) struct Hashers {
     queue: Weak<Mutex<FairQueue<Job>>>,
     /// One message for each queued job.
     queued: Sender<()>,
+    company: Arc<()>,
 }
 
 impl Hashers {
@@ -151,16 +179,17 @@ impl Hashers {
     pub(super) fn start() -> Hashers {
         let queue = Arc::new(Mutex::new(FairQueue::<Job>::default()));
         let (queued, waiting) = unbounded();
+        let gathering = Arc::new(Mutex::new(()));
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         for number in 0..processors.div_ceil(4) {
             let queue = queue.clone();
-            let waiting = waiting.clone();
+            let (waiting, gathering) = (waiting.clone(), gathering.clone());
             let thread = std::thread::Builder::new().name(format!("md5-{number}"));
-            if let Err(error) = thread.spawn(move || run(&queue, &waiting)) {
+            if let Err(error) = thread.spawn(move || run(&queue, &waiting, &gathering)) {
                 tracing::error!(%error, "failed to start a hashing thread");
             }
         }
-        Hashers { queue: Arc::downgrade(&queue), queued }
+        Hashers { queue: Arc::downgrade(&queue), queued, company: Arc::default() }
     }
 
     /// Goes on over `data`. Only the last piece of a stream may be other than whole blocks of 64 bytes.
@@ -177,7 +206,7 @@ impl Hashers {
     pub(super) async fn update_from(
         &self,
         flow: Flow,
-        stream: Md5Stream,
+        mut stream: Md5Stream,
         length: u64,
         pieces: impl Iterator<Item = Bytes> + Send + 'static,
     ) -> Result<Md5Stream, StoreError> {
@@ -188,6 +217,7 @@ impl Hashers {
             stream.last(&pieces.collect::<Vec<_>>().concat().into()).unwrap_or_else(|unchanged| unchanged)
         } else {
             let (done, hashed) = oneshot::channel();
+            stream.company.get_or_insert_with(|| self.company.clone());
             let job = Job { stream, data: Bytes::new(), more: Box::new(pieces), done };
             self.queue.upgrade().ok_or_else(gone)?.lock().push(flow, job, length as u32);
             self.queued.send(()).map_err(|_| gone())?;
@@ -201,13 +231,22 @@ impl Hashers {
 }
 
 /// Hashes until nobody can send any more.
-fn run(queue: &Mutex<FairQueue<Job>>, waiting: &Receiver<()>) {
+fn run(queue: &Mutex<FairQueue<Job>>, waiting: &Receiver<()>, gathering: &Mutex<()>) {
     let next = |()| queue.lock().pop().map(|(job, _)| job);
     let mut jobs: Vec<Job> = Vec::with_capacity(LANES);
     loop {
         if jobs.is_empty() {
+            // Idle threads would otherwise take one block each.
+            let _turn = gathering.lock();
             let Some(job) = waiting.iter().find_map(next) else { return };
+            let (wanted, mut deadline) = (job.stream.uploads().min(LANES), Instant::now() + job.stream.slack);
             jobs.push(job);
+            while jobs.len() < wanted
+                && let Some(job) = waiting.recv_deadline(deadline).ok().and_then(next)
+            {
+                deadline = deadline.min(Instant::now() + job.stream.slack);
+                jobs.push(job);
+            }
         }
         jobs.extend(waiting.try_iter().take(LANES - jobs.len()).filter_map(next));
         for job in jobs.extract_if(.., |job| !job.refill()) {
@@ -248,11 +287,27 @@ mod tests {
         futures_util::future::join_all(lengths.map(digest)).await;
     }
 
+    #[tokio::test]
+    async fn a_block_waits_only_for_uploads_in_progress() {
+        let hashers = Hashers::start();
+        let block = Bytes::from(vec![7; 2 * AT_ONCE]);
+        let hash =
+            |stream, slack| hashers.update(Flow::default(), Md5Stream { slack, ..stream }, block.clone());
+        let forever = Duration::from_secs(3600);
+
+        let first = hash(Md5Stream::new(), forever).await.unwrap();
+        let first = hash(first, forever).await.unwrap();
+        let second = hash(Md5Stream::new(), Duration::ZERO).await.unwrap();
+        let (first, second) = tokio::try_join!(hash(first, forever), hash(second, forever)).unwrap();
+        assert_eq!(first.finalize(), md5_simd::digest(&block.repeat(3)));
+        assert_eq!(second.finalize(), md5_simd::digest(&block.repeat(2)));
+    }
+
     #[test]
     fn a_short_block_passes_the_queued_blocks_of_another_bucket() {
         let queue = Arc::new(Mutex::new(FairQueue::<Job>::default()));
         let (queued, waiting) = unbounded();
-        let hashers = Hashers { queue: Arc::downgrade(&queue), queued };
+        let hashers = Hashers { queue: Arc::downgrade(&queue), queued, company: Arc::default() };
         let (started, order) = unbounded();
         for (bucket, length) in
             [("flood", 2 * AT_ONCE); 2 * LANES].into_iter().chain([("quiet", AT_ONCE + 1)])
@@ -269,7 +324,7 @@ mod tests {
         }
 
         drop(hashers);
-        run(&queue, &waiting);
+        run(&queue, &waiting, &Mutex::new(()));
         assert_eq!(order.len(), 2 * LANES + 1);
         assert_eq!(order.try_recv(), Ok("quiet"));
     }
