@@ -264,6 +264,21 @@ pub trait StorageNode: Send + Sync + 'static {
         data: bool,
     ) -> Result<Option<StoredVersion>, NodeError>;
 
+    /// Like [`StorageNode::read_object`], but returns only this range of the inline bytes. It may reach beyond their end.
+    async fn read_object_range(
+        &self,
+        device: DeviceIndex,
+        key: ObjectKey,
+        range: Range<u32>,
+    ) -> Result<Option<StoredVersion>, NodeError> {
+        let cut = |bytes: Bytes| {
+            let end = bytes.len().min(range.end as usize);
+            bytes.slice(end.min(range.start as usize)..end)
+        };
+        let stored = self.read_object(device, key, true).await?;
+        Ok(stored.map(|stored| StoredVersion { inline: stored.inline.map(cut), ..stored }))
+    }
+
     /// Stores a block. A block that is there already is left as it is.
     async fn write_block(&self, device: DeviceIndex, block: BlockWrite) -> Result<(), NodeError>;
 

@@ -28,6 +28,7 @@ macro_rules! relay {
             prepare(key: $crate::ObjectKey, ballot: $crate::Timestamp, origin: $crate::Timestamp) -> $crate::Promise;
             note(note: $crate::Note) -> $crate::NoteReply;
             read_object(key: $crate::ObjectKey, data: bool) -> Option<$crate::StoredVersion>;
+            read_object_range(key: $crate::ObjectKey, range: std::ops::Range<u32>) -> Option<$crate::StoredVersion>;
             write_block(block: $crate::BlockWrite) -> ();
             read_block(key: $crate::BlockKey, range: std::ops::Range<u32>) -> bytes::Bytes;
             write_fragment(fragment: $crate::BlockWrite, checksums: $crate::BlockChecksums) -> ();

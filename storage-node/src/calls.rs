@@ -107,6 +107,24 @@ impl Node {
 }
 
 impl Node {
+    /// The newest version of an object, and a range of its inline bytes if one is given.
+    async fn read_version(
+        &self,
+        index: DeviceIndex,
+        key: ObjectKey,
+        range: Option<Range<u32>>,
+    ) -> Result<Option<StoredVersion>, NodeError> {
+        let device = self.at(index)?;
+        device.courtesy.client();
+        if !self.has_object(index, &device, key).await? {
+            return Err(Share::no_vote());
+        }
+        if device.folder.lost_records().is_some() && device.held.is_only_replica(Tree::Objects(key.policy)) {
+            return Err(has_lost_records(&device));
+        }
+        read::object_range(&device, key, range).await.map_err(|error| locate(error, &device))
+    }
+
     /// A range of a block or of a fragment.
     async fn read_range(
         &self,
@@ -219,15 +237,16 @@ impl StorageNode for Node {
         key: ObjectKey,
         data: bool,
     ) -> Result<Option<StoredVersion>, NodeError> {
-        let device = self.at(index)?;
-        device.courtesy.client();
-        if !self.has_object(index, &device, key).await? {
-            return Err(Share::no_vote());
-        }
-        if device.folder.lost_records().is_some() && device.held.is_only_replica(Tree::Objects(key.policy)) {
-            return Err(has_lost_records(&device));
-        }
-        read::object(&device, key, data).await.map_err(|error| locate(error, &device))
+        self.read_version(index, key, data.then_some(read::ALL)).await
+    }
+
+    async fn read_object_range(
+        &self,
+        index: DeviceIndex,
+        key: ObjectKey,
+        range: Range<u32>,
+    ) -> Result<Option<StoredVersion>, NodeError> {
+        self.read_version(index, key, Some(range)).await
     }
 
     async fn write_block(&self, device: DeviceIndex, block: BlockWrite) -> Result<(), NodeError> {

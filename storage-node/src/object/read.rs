@@ -1,9 +1,10 @@
 //! Reading needles: at once if index and page cache have them, else on a blocking thread.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use kodiak_storage_api::pool::POOL;
-use kodiak_storage_api::{ItemKey, NodeError, ObjectKey, StoredVersion, Tree};
+use kodiak_storage_api::{CHECKSUM_CHUNK, ItemKey, NodeError, ObjectKey, StoredVersion, Tree};
 
 use crate::engine::apply::damaged;
 use crate::engine::deadline::Purpose;
@@ -12,6 +13,9 @@ use crate::engine::fault;
 use crate::engine::index::{Family, ObjectEntry, object_key};
 use crate::engine::needle::{self, Kind, ObjectMeta};
 use crate::engine::volume::Volume;
+
+/// The range that covers any inline data.
+pub const ALL: Range<u32> = 0..u32::MAX;
 
 /// A step that may not wait for a device: `None` if it would have to.
 pub(super) type Attempt<T> = Result<Option<T>, NodeError>;
@@ -39,11 +43,20 @@ pub async fn object(
     key: ObjectKey,
     data: bool,
 ) -> Result<Option<StoredVersion>, NodeError> {
-    if let Some(found) = object_attempt(device, &key, data, Patience::Cached)? {
+    object_range(device, key, data.then_some(ALL)).await
+}
+
+/// The same with a range of its inline data, or with none. Reads only the checksum chunks that hold the range.
+pub async fn object_range(
+    device: &Arc<Device>,
+    key: ObjectKey,
+    data: Option<Range<u32>>,
+) -> Result<Option<StoredVersion>, NodeError> {
+    if let Some(found) = object_attempt(device, &key, data.as_ref(), Patience::Cached)? {
         return Ok(found);
     }
-    blocking(device, Purpose::Record, move |device| object_attempt(device, &key, data, Patience::Blocking))
-        .await
+    let attempt = move |device: &Device| object_attempt(device, &key, data.as_ref(), Patience::Blocking);
+    blocking(device, Purpose::Record, attempt).await
 }
 
 /// Runs a step that may wait on a blocking thread.
@@ -59,7 +72,7 @@ pub(super) async fn blocking<T: Send + 'static>(
 fn object_attempt(
     device: &Device,
     key: &ObjectKey,
-    data: bool,
+    data: Option<&Range<u32>>,
     patience: Patience,
 ) -> Attempt<Option<StoredVersion>> {
     // Compaction may take the needle elsewhere between the two look-ups; the second finds it there.
@@ -95,18 +108,28 @@ fn stored(
     device: &Device,
     key: &ObjectKey,
     entry: &ObjectEntry,
-    data: bool,
+    data: Option<&Range<u32>>,
     patience: Patience,
 ) -> Attempt<StoredVersion> {
     // The metadata has its own checksum. A delete needs it, and an only replica is never repaired.
-    if entry.quarantined && (data || !device.held.is_only_replica(Tree::Objects(key.policy))) {
+    if entry.quarantined && (data.is_some() || !device.held.is_only_replica(Tree::Objects(key.policy))) {
         return Err(device.shared.health.suspects.refuse(ItemKey::Object(*key)));
     }
     let location = &entry.location;
     let volume = device.shared.applier.volumes.of(location)?;
-    let len = if data { location.content_len() } else { location.head_len() };
-    let mut bytes = POOL.take(len);
-    if read(&volume, &mut bytes, location.offset, patience)?.is_none() {
+    let end = data.map_or(0, |range| range.end.min(location.data_len) as usize);
+    let start = data.map_or(0, |range| end.min(range.start as usize));
+    let first = start / CHECKSUM_CHUNK;
+    let skipped = first * CHECKSUM_CHUNK;
+    let len = end.next_multiple_of(CHECKSUM_CHUNK).min(location.data_len as usize) - skipped;
+
+    let mut bytes = POOL.take(location.head_len() + len);
+    // The chunks are read with the head if they follow it.
+    let (head, chunks) = bytes.split_at_mut(location.head_len() + if first == 0 { len } else { 0 });
+    let chunks_at = location.data_offset() + skipped as u64;
+    if read(&volume, head, location.offset, patience)?.is_none()
+        || !chunks.is_empty() && read(&volume, chunks, chunks_at, patience)?.is_none()
+    {
         return Ok(None);
     }
     let bytes = bytes.freeze();
@@ -116,12 +139,8 @@ fn stored(
     if head.header.kind != Kind::Object || meta.key != *key {
         return Err(NodeError::Corrupt("the index points to the wrong log record".into()));
     }
-    let inline = if data {
-        let inline = bytes.slice(location.head_len()..);
-        head.verify(0, &inline).map_err(damaged)?;
-        Some(inline)
-    } else {
-        None
-    };
+    head.verify(first, &bytes[location.head_len()..]).map_err(damaged)?;
+    let begin = location.head_len() + start - skipped;
+    let inline = data.map(|_| bytes.slice(begin..begin + end - start));
     Ok(Some(StoredVersion { version: meta.version, stamp: meta.stamp, inline }))
 }

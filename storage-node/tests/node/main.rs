@@ -22,6 +22,7 @@ mod modes;
 mod moving;
 mod older_files;
 mod power_loss;
+mod ranges;
 mod read_errors;
 mod repair;
 mod restart;
