@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, TryStreamExt};
 use hyper::body::Bytes;
 use kodiak_proxy::store::{NewObject, Precondition, Store, StoreError};
 use kodiak_service::objects::Objects;
 use kodiak_service::{Error, Result};
-use kodiak_storage_api::{Entry, ListQuery, Mode, ObjectPath, PolicyIndex};
+use kodiak_storage_api::{CHECKSUM_CHUNK, Entry, ListQuery, Mode, ObjectPath, PolicyIndex};
 use tokio::sync::OnceCell;
+use tokio::task::JoinSet;
 
 /// No user's: clients reach no account that begins with a dot.
 pub const ACCOUNT: &str = ".kodiak";
@@ -72,28 +73,45 @@ impl Inside {
         }
     }
 
-    async fn read(&self, name: &str, range: Range<u64>, nearest: bool) -> Result<Bytes> {
+    /// Returns the object's size, and the bytes of the range.
+    async fn read(&self, name: &str, range: Range<u64>, nearest: bool) -> Result<(u64, Bytes)> {
         kodiak_storage_api::fair::note_contention();
         let (store, path, policy) = (self.store.clone(), self.path(name), self.policy().await?);
-        // In a task, because callers that read ahead stop polling while their client is slow.
-        let mut read = tokio::task::JoinSet::new();
-        read.spawn(async move {
-            let object = match nearest {
-                true => store.open_nearest(&path, policy).await.ok_or(StoreError::NoObject)?,
-                false => store.open(&path, policy).await?,
+        let is_small = range.end.saturating_sub(range.start) <= CHECKSUM_CHUNK as u64;
+        let mut read = Box::pin(async move {
+            let (size, pieces) = if nearest {
+                store.read_nearest(&path, policy, range).await.ok_or(StoreError::NoObject)?
+            } else {
+                let object = store.open(&path, policy).await?;
+                let end = range.end.min(object.record().size);
+                (object.record().size, object.read(range.start.min(end)..end))
             };
-            let end = range.end.min(object.record().size);
-            object.read(range.start.min(end)..end).try_collect::<Vec<Bytes>>().await
+            pieces.try_collect::<Vec<Bytes>>().await.map(|pieces| (size, pieces))
         });
-        let read = read.join_next().await.ok_or_else(|| Error::internal("the read did not start"))?;
-        let pieces = read.map_err(Error::internal)?.map_err(|error| match error {
+        // A small read from memory takes less time than a switch to another task.
+        let read = match is_small.then(|| read.as_mut().now_or_never()).flatten() {
+            Some(read) => read,
+            None => {
+                // In a task, because callers that read ahead stop polling while their client is slow.
+                let read = JoinSet::from_iter([read]).join_next().await;
+                read.ok_or_else(|| Error::internal("the read did not start"))?.map_err(Error::internal)?
+            }
+        };
+        let (size, pieces) = read.map_err(|error| match error {
             StoreError::NoObject => Error::not_found("object", name),
             error => failed(error),
         })?;
         Ok(match <[Bytes; 1]>::try_from(pieces) {
-            Ok([only]) => only,
-            Err(pieces) => pieces.concat().into(),
+            Ok([only]) => (size, only),
+            Err(pieces) => (size, pieces.concat().into()),
         })
+    }
+
+    async fn read_immutable(&self, name: &str, range: Range<u64>) -> Result<(u64, Bytes)> {
+        match self.read(name, range.clone(), true).await {
+            Err(_) => self.read(name, range, false).await,
+            read => read,
+        }
     }
 
     fn path(&self, name: &str) -> ObjectPath {
@@ -125,14 +143,16 @@ impl Objects for Inside {
     }
 
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        self.read(name, range, false).await
+        Ok(self.read(name, range, false).await?.1)
     }
 
     async fn get_immutable(&self, name: &str, range: Range<u64>) -> Result<Bytes> {
-        match self.read(name, range.clone(), true).await {
-            Err(_) => self.get(name, range).await,
-            read => read,
-        }
+        Ok(self.read_immutable(name, range).await?.1)
+    }
+
+    async fn get_part(&self, name: &str, range: Range<u64>, size: u64) -> Result<Option<Bytes>> {
+        let (found, part) = self.read_immutable(name, range).await?;
+        Ok((found == size).then_some(part))
     }
 
     async fn supports_journals(&self) -> bool {

@@ -24,7 +24,7 @@ pub struct Settings {
     /// Availability zone of this machine's back ends. Default `nova`, which is also that of Nova's machines.
     pub availability_zone: String,
     /// Folder of the sockets on which volumes are served; of images while they are converted, which need room there; and of what
-    /// was just written to volumes in the object store, up to 128 MiB each, whose flushes in a cloud of one machine are much quicker
+    /// was just written to volumes in the object store, up to 128 MiB each (576 MiB for the busiest), whose flushes in a cloud of one machine are much quicker
     /// if it is on the disk of the database's file. A path of more than 65 characters gets a link in `/tmp`. Default `nbd`.
     pub exports: PathBuf,
     /// Where volumes are kept, by names that volume types can ask for as `volume_backend_name`. Default: `file`. What `kodiak up`

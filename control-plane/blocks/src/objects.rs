@@ -27,6 +27,12 @@ pub trait Objects: Send + Sync + 'static {
         self.get(name, range).await
     }
 
+    /// Like [`Objects::get_immutable`], for a caller that relies on the object having `size` bytes. `None` if the store sees
+    /// that it has another size.
+    async fn get_part(&self, name: &str, range: Range<u64>, _size: u64) -> Result<Option<Bytes>> {
+        self.get(name, range).await.map(Some)
+    }
+
     /// Whether each object is linearizable, and every node understands the journals and parents of volumes. False if unknown.
     async fn supports_journals(&self) -> bool {
         false

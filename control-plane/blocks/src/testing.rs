@@ -118,6 +118,11 @@ impl Objects for MemoryObjects {
         Ok(bytes.slice(at(range.start)..at(range.end)))
     }
 
+    async fn get_part(&self, name: &str, range: Range<u64>, size: u64) -> Result<Option<Bytes>> {
+        let has_size = self.objects.lock().get(name).is_some_and(|bytes| bytes.len() as u64 == size);
+        Ok(Some(self.get(name, range).await?).filter(|_| has_size))
+    }
+
     async fn delete(&self, name: &str) -> Result<()> {
         self.moment().await;
         self.objects.lock().remove(name);

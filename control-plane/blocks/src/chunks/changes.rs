@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// What may have been written and not be stored yet before who writes more has to wait. Twice as much is in memory at most.
+/// What may have been written and not be stored yet before who writes more has to wait. Twice as much is in memory at most, without a loan.
 pub(super) const MOST: u64 = 64 << 20;
 /// What may come before there is a flush in the background.
 const MUCH: u64 = MOST / 2;
@@ -18,6 +19,16 @@ const DENSE: u64 = 64 << 10;
 const AROUND: usize = 512;
 /// … and what a small one weighs, since it may have a whole chunk stored anew.
 const LEAST: usize = 4096;
+/// The least weight of a position, and of a journal entry.
+const ENTRY: u64 = (LEAST + AROUND) as u64;
+/// With a loan, the small writes after the first [`MUCH`] weigh this many times less.
+const DISCOUNT: u64 = 8;
+/// The largest weight of such a write.
+const SMALL: u64 = (16 << 10) + AROUND as u64;
+/// A fold of fewer positions is cheap, so they get no discount.
+const MANY_POSITIONS: usize = 1024;
+/// The most that a volume with a loan has in memory and in its journal.
+pub(super) const MOST_WITH_LOAN: u64 = 2 * (MUCH + (MOST - MUCH) * DISCOUNT);
 
 /// A change of a device.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -166,13 +177,35 @@ impl Patch {
 /// Patches by the positions of their chunks.
 pub(super) type Patches = BTreeMap<u64, Patch>;
 
-/// What was written, bytes that were written over included: as much is in memory at most, and in the log.
+/// What was written, bytes that were written over included: without a loan, as much is in memory at most, and in the log.
 #[derive(Clone, Copy, Default)]
 struct Weights {
     changed: u64,
     leaving: u64,
     /// What is not stored yet of the latter. It stays in memory until all of it is, but who waits may go on bit by bit.
     behind: u64,
+}
+
+/// Permission to buffer more small writes, which only a few volumes of a process have at a time.
+///
+/// A fold stores an object for each position, however many writes that has. Buffering more of them therefore makes each one
+/// cheaper. A loan allows no more positions or journal entries, which determine the time of a fold and the slots of a ring.
+type Loan = Arc<OwnedSemaphorePermit>;
+
+/// The loans of a process whose chunk cache has this size.
+pub(super) fn loans(memory: u64) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new((memory / (256 << 20)).min(1024) as usize))
+}
+
+/// The changes since the last fold began.
+#[derive(Default)]
+struct Counts {
+    /// After the discount.
+    bytes: u64,
+    patches: u64,
+    /// Each can take a journal entry.
+    flushes: u64,
+    loan: Option<Loan>,
 }
 
 /// All that the store does not have.
@@ -183,15 +216,50 @@ pub(super) struct Changes {
     /// On their way into the store; after a flush that failed, what that has left.
     leaving: Arc<Patches>,
     weights: Weights,
+    counts: Counts,
+    /// Where loans come from, if the volume may have one.
+    lender: Option<Arc<Semaphore>>,
+    /// The loan that covers `leaving`.
+    leaving_loan: Option<Loan>,
     /// Flushes that have ended: what was looked up before one may have changed since.
     flushes: u64,
 }
 
 impl Changes {
+    /// Changes that may take one of these [`loans`].
+    pub fn borrowing_from(lender: Arc<Semaphore>) -> Changes {
+        Changes { lender: Some(lender), ..Changes::default() }
+    }
+
     /// Takes in what has changed of a chunk.
     pub fn add(&mut self, position: u64, patch: Patch) {
-        self.weights.changed += patch.weight();
+        let weight = patch.weight();
+        let is_busy = self.counts.bytes >= MUCH && self.changed.len() >= MANY_POSITIONS;
+        let is_discounted = weight <= SMALL && is_busy && self.borrow();
+        self.counts.bytes += if is_discounted { weight.div_ceil(DISCOUNT) } else { weight };
+        self.counts.patches += 1;
         self.changed.entry(position).or_default().add(patch);
+        self.weigh();
+    }
+
+    /// Counts a client's flush to the journal.
+    pub fn count_flush(&mut self) {
+        self.counts.flushes = self.counts.patches.min(self.counts.flushes + 1);
+        self.weigh();
+    }
+
+    /// Takes a loan unless it has one. Returns false if none is free.
+    fn borrow(&mut self) -> bool {
+        if self.counts.loan.is_none() {
+            let new = || self.lender.clone()?.try_acquire_owned().ok().map(Arc::new);
+            self.counts.loan = self.leaving_loan.clone().or_else(new);
+        }
+        self.counts.loan.is_some()
+    }
+
+    fn weigh(&mut self) {
+        let entries = self.counts.flushes.max(self.changed.len() as u64);
+        self.weights.changed = self.counts.bytes.max(entries * ENTRY);
     }
 
     /// Whether it is time for a flush.
@@ -232,6 +300,7 @@ impl Changes {
         }
         let all = self.weights.changed + self.weights.leaving;
         self.weights = Weights { changed: 0, leaving: all, behind: all };
+        self.leaving_loan = std::mem::take(&mut self.counts).loan.or(self.leaving_loan.take());
         self.leaving.clone()
     }
 
@@ -244,6 +313,7 @@ impl Changes {
     /// Ends it: the store has what has left.
     pub fn have_left(&mut self) {
         self.leaving = Arc::default();
+        self.leaving_loan = None;
         (self.weights.leaving, self.weights.behind) = (0, 0);
         self.flushes += 1;
     }
@@ -343,6 +413,45 @@ mod tests {
             changes.add(0, Patch::piece(at * 2, Bytes::from_static(b"ab")));
         }
         assert_eq!(changes.leave()[&0].whole(8).unwrap(), "abababab");
+    }
+
+    /// Writes 4 KiB to each of so many positions in turn, until writers would have to wait. Returns the bytes.
+    fn fill(changes: &mut Changes, positions: u64, flushes_each: bool) -> u64 {
+        let (page, mut count) = (Bytes::from(vec![1; LEAST]), 0);
+        while !changes.are_too_many() {
+            changes.add(count % positions, Patch::piece(0, page.clone()));
+            count += 1;
+            if flushes_each {
+                changes.count_flush();
+            }
+        }
+        count * LEAST as u64
+    }
+
+    #[test]
+    fn one_volume_at_a_time_buffers_more_small_writes() {
+        let lender = loans(256 << 20);
+        let [mut first, mut second] = [(); 2].map(|()| Changes::borrowing_from(lender.clone()));
+        let mut buffered = fill(&mut first, 4096, false);
+        assert!(buffered > 3 * MOST);
+        assert!(fill(&mut second, 4096, false) <= MOST);
+
+        // Folds that fail keep their data, and the loan.
+        for _ in 0..4 {
+            (0..first.leave().len()).for_each(|_| first.is_stored());
+            buffered += fill(&mut first, 4096, false);
+        }
+        assert!(buffered <= MOST_WITH_LOAN && lender.available_permits() == 0);
+        first.leave();
+        first.have_left();
+        assert_eq!(lender.available_permits(), 1);
+    }
+
+    #[test]
+    fn a_loan_allows_no_more_positions_or_journal_entries_and_is_not_for_small_folds() {
+        for (positions, flushes_each) in [(u64::MAX, false), (4096, true), (100, false)] {
+            assert!(fill(&mut Changes::borrowing_from(loans(256 << 20)), positions, flushes_each) <= MOST);
+        }
     }
 
     #[test]

@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use kodiak_sql::db::Database;
 use kodiak_sql::error::Result;
 use kodiak_sql::testing::on_each_database;
 
 use super::{ChunkSettings, Chunks, Random};
+use crate::nbd::Device;
 use crate::objects::Objects;
 use crate::testing::MemoryObjects;
 
@@ -24,6 +26,7 @@ const CLONES: usize = 20;
 struct Counted {
     inner: MemoryObjects,
     sent: AtomicU64,
+    reads: AtomicU64,
 }
 
 #[async_trait]
@@ -36,6 +39,7 @@ impl Objects for Counted {
         tokio::task::yield_now().await;
         let bytes = self.inner.get(name, range).await?;
         self.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        self.reads.fetch_add(1, Ordering::Relaxed);
         Ok(bytes)
     }
 
@@ -106,6 +110,65 @@ async fn scattered_small_reads_are_fetched_once() {
         let ranges: Vec<_> = starts.map(|start| start..start + 512).collect();
         read_staggered(&readers, &image, &ranges).await;
         assert_eq!(objects.sent.load(Ordering::Relaxed), CHUNKS * 512);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn small_reads_of_a_volume_rarely_fetch_a_whole_chunk_and_a_busy_one_is_cached() {
+    on_each_database(async |db| {
+        let objects = Arc::new(Counted::default());
+        let settings = ChunkSettings { memory: 8 * CHUNK, ..Default::default() };
+        let chunks = Chunks::open(settings, db.clone(), objects.clone()).await.unwrap();
+        let volume = chunks.blank(CHUNKS * CHUNK, CHUNK).await.unwrap();
+        super::editor_tests::keep(&db, &volume).await;
+        let mut data = vec![0; (CHUNKS * CHUNK) as usize];
+        blake3::Hasher::new().finalize_xof().fill(&mut data);
+        let editor = chunks.edit(&volume.id).await.unwrap();
+        editor.write(0, data.clone().into()).await.unwrap();
+        editor.settle().await.unwrap();
+
+        let fetched_by = async |positions: Vec<u64>| {
+            objects.sent.store(0, Ordering::Relaxed);
+            for start in positions.into_iter().map(|position| position * CHUNK + position) {
+                let found = editor.read(start..start + 512).await.unwrap().concat();
+                assert!(found == data[start as usize..][..512], "{start}");
+            }
+            objects.sent.load(Ordering::Relaxed)
+        };
+        assert!(fetched_by((0..CHUNKS).collect()).await < CHUNKS * CHUNK / 8);
+        fetched_by(vec![100; 32]).await;
+        assert_eq!(fetched_by(vec![100; 32]).await, 0);
+
+        chunks.0.kept.clear();
+        (1..=8).for_each(|other| chunks.0.kept.insert(-other, vec![0; CHUNK as usize].into()));
+        let before = objects.reads.load(Ordering::Relaxed);
+        for start in (0..CHUNK).step_by(512) {
+            editor.read(start..start + 512).await.unwrap();
+        }
+        assert!(
+            objects.reads.load(Ordering::Relaxed) - before <= 2,
+            "sequential reads fetch the whole chunk"
+        );
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_part_of_a_chunk_that_another_process_has_compressed_is_decompressed() {
+    on_each_database(async |db| {
+        let objects = Arc::new(MemoryObjects::default());
+        let chunks = Chunks::open(ChunkSettings::default(), db.clone(), objects.clone()).await.unwrap();
+        let text = Bytes::from(b"the same again, ".repeat(1000));
+        let mut writer = chunks.write().await.unwrap();
+        writer.push(text.clone()).await.unwrap();
+        let written = writer.finish().await.unwrap();
+        super::editor_tests::keep(&db, &written).await;
+        let [name] = &objects.names()[..] else { panic!("there is one chunk") };
+        objects.damage(name, super::codec::pack(text.clone()));
+
+        let mut part = chunks.read(&written.id).await.unwrap().read_unhashed(3..13);
+        assert_eq!(part.next().await.unwrap().unwrap(), text[3..13]);
     })
     .await;
 }

@@ -61,6 +61,9 @@ const OLD: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(5);
 /// How long the flush of a bulk transfer waits for a fold before it uses the journal.
 const BULK_WAIT: Duration = Duration::from_secs(3);
+/// Once the cache is full, one of so many small reads that miss it fetches its whole chunk. Chunks that are read often
+/// still enter the cache, and a random load does not pay for whole chunks.
+const ADMIT_EVERY: u64 = 32;
 
 /// Something that is read and written at any place, by one process at a time: whoever opens it last. It is in the cloud's own
 /// store, and not sealed.
@@ -114,6 +117,10 @@ pub(super) struct Disk {
     is_urgent: AtomicBool,
     /// The position at which background merges continue.
     pub next_merge: AtomicU64,
+    /// See [`ADMIT_EVERY`].
+    small_misses: AtomicU64,
+    /// The sum of the chunk id and the end offset of the latest read that has missed the cache.
+    last_miss: AtomicU64,
 }
 
 impl Editor {
@@ -290,15 +297,17 @@ impl Disk {
     fn new(chunks: Chunks, (id, name): (&str, String), (size, chunk_size): (i64, i64)) -> Result<Disk> {
         Ok(Disk {
             journal: Journal::new(chunks.clone()),
+            changes: Mutex::new(Changes::borrowing_from(chunks.0.loans.clone())),
             parent: None,
             is_urgent: AtomicBool::new(false),
             next_merge: AtomicU64::new(0),
+            small_misses: AtomicU64::new(0),
+            last_miss: AtomicU64::new(0),
             chunks,
             id: id.to_owned(),
             name,
             size: u64::try_from(size).map_err(Error::internal)?,
             chunk_size: u64::try_from(chunk_size).map_err(Error::internal)?.max(1),
-            changes: Mutex::default(),
             much: Notify::new(),
             less: Notify::new(),
             fails: AtomicBool::new(false),
@@ -416,6 +425,7 @@ impl Disk {
 
     async fn flush(&self) -> Result<()> {
         if let Some(end) = self.journal.end() {
+            self.changes.lock().count_flush();
             if self.journal.is_bulk(end) {
                 self.fold_soon();
                 let _late = timeout(BULK_WAIT, self.bulk_is_folded(end)).await;
@@ -503,6 +513,9 @@ impl Disk {
             Some(bytes) => bytes,
             // The client has all of it then, and a scan leaves the cache alone.
             None if within.len() as u64 == self.chunk_size => fetch.await?,
+            None if self.reads_only_part(chunk, within) => {
+                return reader::fetch_part(&self.chunks, chunk, within.start as u64..within.end as u64).await;
+            }
             None => kept.get_or_insert_async(&chunk.id, fetch).await?,
         };
         if within.end <= bytes.len() {
@@ -511,12 +524,26 @@ impl Disk {
         // It was the last one before everything grew.
         Ok(padded(&bytes, within.end)[within.clone()].to_vec().into())
     }
+
+    /// Whether a read that has missed the cache leaves the rest of its chunk in the store.
+    fn reads_only_part(&self, chunk: &Chunk, within: &Range<usize>) -> bool {
+        let (kept, size) = (&self.chunks.0.kept, chunk.size.cast_unsigned());
+        let is_small = within.len() as u64 <= size / 4 && within.end as u64 <= size;
+        let at = |offset: usize| chunk.id.cast_unsigned().wrapping_add(offset as u64);
+        let is_sequential = self.last_miss.swap(at(within.end), Ordering::Relaxed) == at(within.start);
+        chunk.plain
+            && is_small
+            && !is_sequential
+            && kept.weight() + size > kept.capacity()
+            && !self.small_misses.fetch_add(1, Ordering::Relaxed).is_multiple_of(ADMIT_EVERY)
+    }
 }
 
 /// So many bytes: those that there are, and zeros behind them.
 pub(super) fn padded(bytes: &[u8], length: usize) -> Vec<u8> {
-    let (mut padded, there) = (vec![0; length], length.min(bytes.len()));
-    padded[..there].copy_from_slice(&bytes[..there]);
+    let mut padded = Vec::with_capacity(length);
+    padded.extend_from_slice(&bytes[..length.min(bytes.len())]);
+    padded.resize(length, 0);
     padded
 }
 

@@ -7,7 +7,7 @@ use kodiak_sql::db::Row;
 use kodiak_sql::error::{Error, Result};
 use parking_lot::Mutex;
 
-use super::changes::{Change, MOST};
+use super::changes::{Change, MOST, MOST_WITH_LOAN};
 use super::journal::Position;
 use super::store::Chunk;
 use super::{Chunks, codec, key};
@@ -72,7 +72,7 @@ impl Chunks {
         let collect = |change: Change| {
             let (writes, total) = &mut *found.lock();
             *total += change.payload().max(512) as u64;
-            if *total > 4 * MOST {
+            if *total > MOST_WITH_LOAN + 2 * MOST {
                 return Err(Error::Unavailable(
                     "A volume's journal grows faster than it can be read.".into(),
                 ));

@@ -186,6 +186,8 @@ struct Parts {
     places: Arc<Semaphore>,
     /// A permit for each reader that may read far ahead.
     far_readers: Arc<Semaphore>,
+    /// A permit for each volume that may buffer more small writes.
+    loans: Arc<Semaphore>,
     /// Whole chunks, by their ids.
     kept: ByteCache<i64>,
     /// Small reads of chunks that are not in `kept`, by chunk id and range. Clones of an image repeat each other's.
@@ -226,6 +228,7 @@ impl Chunks {
             stores.insert(name.clone(), objects);
         }
         let places = Arc::new(Semaphore::new(settings.at_once));
+        let loans = changes::loans(settings.memory);
         let far_readers = Arc::new(Semaphore::new(reader::far_readers(&settings)));
         let kept = byte_cache(settings.memory, settings.size as u64);
         let small_reads = byte_cache(settings.memory / 16, 16 << 10);
@@ -238,6 +241,7 @@ impl Chunks {
             space,
             places,
             far_readers,
+            loans,
             kept,
             small_reads,
             names,

@@ -160,9 +160,16 @@ pub(super) async fn fetch_object(
 
 /// Some bytes of a chunk whose object is its bytes as they are. The store sees to it that they are what was written.
 pub(super) async fn fetch_part(chunks: &Chunks, chunk: &Chunk, range: Range<u64>) -> Result<Bytes> {
-    let wanted = range.end - range.start;
-    let part = chunks.objects(&chunk.store)?.get(&chunks.name(chunk), range).await;
-    let part = part.map_err(missing_is_unavailable)?;
+    let (wanted, size) = (range.end - range.start, chunk.size.cast_unsigned());
+    let part = chunks.objects(&chunk.store)?.get_part(&chunks.name(chunk), range.clone(), size).await;
+    let part = match part.map_err(missing_is_unavailable)? {
+        Some(part) => part,
+        // A process with another `compress` setting has stored the same chunk.
+        None => {
+            let whole = Box::pin(fetch(chunks, chunk, None)).await?;
+            whole.slice(range.start.min(size) as usize..range.end.min(size) as usize)
+        }
+    };
     if part.len() as u64 == wanted {
         return Ok(part);
     }

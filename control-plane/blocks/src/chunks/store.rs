@@ -154,11 +154,11 @@ fn list<'a>(texts: impl Iterator<Item = &'a str>) -> (String, Vec<Value>) {
 }
 
 /// What is in the brackets of `IN`, from this place on. The first ones come twice, so that there are few different statements to
-/// prepare.
+/// prepare. They are rows of `VALUES`, because PostgreSQL can plan a plain list as a filter that it rebuilds for each row.
 fn places(first: usize, values: Vec<Value>) -> (String, Vec<Value>) {
     let size = values.len().next_power_of_two();
-    let places: Vec<String> = (first..first + size).map(|place| format!("${place}")).collect();
-    (places.join(", "), values.iter().cycle().take(size).cloned().collect())
+    let places: Vec<String> = (first..first + size).map(|place| format!("(${place})")).collect();
+    (format!("VALUES {}", places.join(", ")), values.iter().cycle().take(size).cloned().collect())
 }
 
 /// The same for numbers, some at a time; before them comes another value.
@@ -375,13 +375,17 @@ pub(super) async fn set_all_stored(db: &mut Write, stored: &[(i64, bool)]) -> Re
 /// Marks those chunks as freed that nothing names.
 async fn free(db: &mut Write, chunks: &[i64], now: Timestamp) -> Result<()> {
     for (list, values) in some_at_a_time(now.bind(), chunks) {
-        let sql = format!(
-            "UPDATE chunks SET freed = $1 WHERE id IN ({list}) AND freed IS NULL
-             AND NOT EXISTS (SELECT 1 FROM manifest_chunks WHERE chunk = chunks.id)"
-        );
-        execute(db, AssertSqlSafe(sql), values).await?;
+        execute(db, AssertSqlSafe(free_statement(&list)), values).await?;
     }
     Ok(())
+}
+
+/// The plus sign keeps SQLite from going through all chunks that are not freed, by their index.
+fn free_statement(list: &str) -> String {
+    format!(
+        "UPDATE chunks SET freed = $1 WHERE id IN ({list}) AND +freed IS NULL
+         AND NOT EXISTS (SELECT 1 FROM manifest_chunks WHERE chunk = chunks.id)"
+    )
 }
 
 /// The first position from here on that has a chunk.
@@ -505,4 +509,25 @@ pub(super) async fn is_known(db: &mut Connection, space: &str, name: &str) -> Re
     let found =
         row(db, AssertSqlSafe(sql), vec![id, space.bind()]).await?.ok_or_else(super::space::replaced)?;
     Ok(found.get("found")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use kodiak_sql::db::{Database, DatabaseSettings};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn sqlite_frees_chunks_without_visiting_the_others() {
+        let folder = tempfile::tempdir().unwrap();
+        let settings = DatabaseSettings { file: folder.path().join("test.db"), ..Default::default() };
+        let database = Database::open(&settings).await.unwrap();
+        for count in [1, 5, AT_ONCE as i64] {
+            let (list, values) = some_at_a_time(0_i64.bind(), &Vec::from_iter(0..count)).next().unwrap();
+            let sql = AssertSqlSafe(format!("EXPLAIN QUERY PLAN {}", free_statement(&list)));
+            let plan = rows(&mut database.read().await.unwrap(), sql, values).await.unwrap();
+            let first: String = plan[0].get("detail").unwrap();
+            assert!(first.starts_with("SEARCH chunks") && !first.contains("chunks_freed"), "{first}");
+        }
+    }
 }

@@ -5,8 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use kodiak_sql::error::{Error, Result};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{Mutex, Semaphore};
 
 use super::wire::{self, Request, answer, command, error, option};
@@ -20,6 +21,8 @@ const PAGE: u32 = 4096;
 const BUDGET: u32 = (64 << 20) / PAGE;
 /// What the smallest request takes: so many are done at once at most.
 const LEAST: u32 = BUDGET / 64;
+/// The longest request that the session's own task begins, and the size of its read buffer.
+const SMALL: u32 = 64 << 10;
 /// The pause before a request is repeated because the database or the object store is unavailable.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -132,11 +135,12 @@ async fn read_bytes<R: AsyncRead + Unpin>(requests: &mut R, length: u32) -> Resu
 }
 
 /// Does what a client asks for, several things at once and each as soon as it can be, until it goes away.
-pub async fn transmit<R, W>(mut requests: R, replies: W, device: Arc<dyn Device>) -> Result<()>
+pub async fn transmit<R, W>(requests: R, replies: W, device: Arc<dyn Device>) -> Result<()>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Send + Unpin + 'static,
 {
+    let mut requests = BufReader::with_capacity(SMALL as usize, requests);
     let places = Arc::new(Semaphore::new(BUDGET as usize));
     let (replies, is_ending) = (Mutex::new(replies), AtomicBool::new(false));
     let session = Arc::new(Session { device, replies, budget: places.clone(), is_ending });
@@ -161,7 +165,7 @@ where
         let data =
             if is_write { read_bytes(&mut requests, request.length).await?.into() } else { Bytes::new() };
         let session = session.clone();
-        tokio::spawn(async move {
+        let mut serve = Box::pin(async move {
             let done = match session.perform(request, data).await {
                 Ok(pieces) => Ok(pieces),
                 Err(Failure::Reply(error)) => Err(error),
@@ -171,6 +175,10 @@ where
             let _ = reply(&session.replies, request, done).await;
             drop(place);
         });
+        // A small request that need not wait takes less time than a switch to another task.
+        if request.length > SMALL || serve.as_mut().now_or_never().is_none() {
+            tokio::spawn(serve);
+        }
     }
 }
 
