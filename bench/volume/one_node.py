@@ -76,11 +76,13 @@ def start_node(folder: Path, binary: Path, running: ExitStack) -> Api:
     cinder = node.cinder(token)
     [project] = node.keystone(token)("GET", "/projects?name=admin").json()["projects"]
     cinder("PUT", f"/os-quota-sets/{project['id']}", json={"quota_set": {"snapshots": -1, "gigabytes": -1}})
+    # The devices share a disk, so a volume of the default type would be a local file.
+    cinder.create("/types", volume_type={"name": "store", "extra_specs": {"volume_backend_name": "store"}})
     return cinder
 
 
 def create_volume(cinder: Api, mebibytes: int) -> str:
-    volume: str = cinder.create("/volumes", volume={"size": -(-mebibytes // 1024)})["id"]
+    volume: str = cinder.create("/volumes", volume={"size": -(-mebibytes // 1024), "volume_type": "store"})["id"]
     wait_until_available(cinder, "volume", volume)
     fill(partial(attached, cinder, volume), mebibytes)
     return volume
@@ -101,6 +103,7 @@ def measure(disk: Disk, name: str, options: str) -> dict[str, float]:
         result = fio(options, *target)
         ended = time.monotonic()
     closing = time.monotonic() - ended if "write" in options else 0
+    print(f"{name}: {result['iops']:,.0f} for {result['runtime']} ms, then {closing:.1f} s to close", file=sys.stderr)
     figures = {name: result["total_ios"] / (result["runtime"] / 1000 + closing)}
     return figures | ({P99: p99_ms(result)} if name == DEEP else {})
 
