@@ -185,8 +185,8 @@ compatibility-all: dev ## Also read released clusters, restore released kits and
 public-api: dev ## Check that the public Rust items of the last release are unchanged
 	@scripts/pytest tests/interface/test_public_api.py
 
-request-cost: build ## Compare the instructions and allocations of a small PUT and GET with recorded counts
-	@scripts/packages valgrind strace python3-venv
+request-cost: build ## Compare the instructions and allocations of PUTs, GETs and a volume's flush with recorded counts
+	@scripts/packages valgrind strace python3-venv qemu-utils
 	@$(ENV) KODIAK="$$CARGO_TARGET_DIR/release/kodiak" scripts/pytest tests/performance
 
 clients: dev ## Run all tests with real clients
