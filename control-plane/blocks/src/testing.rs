@@ -120,7 +120,7 @@ impl Objects for MemoryObjects {
 
     async fn get_part(&self, name: &str, range: Range<u64>, size: u64) -> Result<Option<Bytes>> {
         let has_size = self.objects.lock().get(name).is_some_and(|bytes| bytes.len() as u64 == size);
-        Ok(Some(self.get(name, range).await?).filter(|_| has_size))
+        Ok(has_size.then_some(self.get(name, range).await?))
     }
 
     async fn delete(&self, name: &str) -> Result<()> {
